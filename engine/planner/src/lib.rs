@@ -1,6 +1,35 @@
-//! From SQL to a dataflow: parser, catalog, planner.
+//! From SQL to a dataflow. Use this crate through `tiderace-engine`; the entry point is [`plan::Planner`].
 //!
-//! Use this crate through `tiderace-engine`.
+//! ```text
+//! text ─ parse ─▶ syntax ─ normalize ─▶ syntax ─ bind ─▶ logical plan ─ optimize ─▶ logical plan
+//!                                                    job:   ─ stream ─▶ stream plan ─ lower ─▶ graph
+//!                                                    query: ─ batch ─▶ DataFusion's physical plan
+//! ```
+//!
+//! A module imports only from those above it in this table.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `parse` | **stage 1**: text to syntax trees |
+//! | `diagnostics` | translates and locates errors; records the trace |
+//! | `normalize` | **stage 2**: one form for each construct; rejects unsupported clauses |
+//! | `settings` | `SET`, editions, plan versions, the definition that checkpoints store |
+//! | `catalog` | tables, views and sinks by name |
+//! | `expr` | helpers for logical expressions and plans |
+//! | `workarounds` | faults of DataFusion, each with a test that fails once it is fixed |
+//! | `compile` | logical expressions to fused chains |
+//! | `bind` | **stage 3**: resolves names, types and time zones |
+//! | `optimize` | **stage 4**: the list of passes that jobs and queries share |
+//! | `stream` | **stage 5**: chooses operators; the typed stream plan |
+//! | `lower` | **stage 6**: the stream plan to the runtime's graph |
+//! | `explain` | prints a stream plan |
+//! | `job` | takes a script through the stages |
+//! | `batch` | `tiderace query`, and queries over materialized views |
+//! | `legacy` | deprecated entry points |
+//! | `plan` | public paths |
+//! | `sql` | public paths of the parser |
+//!
+//! `docs/design/planning.md` shows where each SQL feature is handled.
 
 #[cfg(test)]
 #[path = "../../operators/src/allocation_watch.rs"]
@@ -13,6 +42,8 @@ mod diagnostics;
 mod explain;
 mod expr;
 mod job;
+mod legacy;
+mod lower;
 mod normalize;
 mod optimize;
 mod parse;
@@ -27,3 +58,47 @@ use tiderace_connect::{connect, infer};
 use tiderace_functions::functions;
 use tiderace_operators::{operators, state};
 use tiderace_runtime::runtime;
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::path::{Path, PathBuf};
+
+    fn files(path: &Path) -> Vec<PathBuf> {
+        if path.is_dir() {
+            path.read_dir().unwrap().flat_map(|entry| files(&entry.unwrap().path())).collect()
+        } else {
+            vec![path.into()]
+        }
+    }
+
+    /// The order of the modules is that of the table at the top of this file.
+    #[test]
+    fn imports_point_one_way() {
+        let rows = include_str!("lib.rs").lines().filter_map(|line| line.strip_prefix("//! | `"));
+        let modules: Vec<&str> = rows.map(|row| row.split('`').next().unwrap()).collect();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        for file in files(&root).into_iter().filter(|file| !file.ends_with("lib.rs") && !file.ends_with("tests.rs")) {
+            let relative = file.strip_prefix(&root).unwrap();
+            let module = Path::new(relative.iter().next().unwrap()).file_stem().unwrap();
+            let level =
+                modules.iter().position(|name| *name == module).unwrap_or_else(|| panic!("{module:?} is not in the table"));
+            // The path by which this file would reach the crate's root without naming it.
+            let root_path = "super::".repeat(relative.iter().count() - usize::from(file.ends_with("mod.rs")));
+            let text = std::fs::read_to_string(&file).unwrap();
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+                assert!(!line.contains(&root_path), "{relative:?} must name other modules by `crate::`: {line}");
+                for (at, prefix) in line.match_indices("crate::") {
+                    let path = &line[at + prefix.len()..];
+                    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+                    let mut names = path.split(is_separator).take(if path.starts_with('{') { usize::MAX } else { 1 });
+                    assert!(
+                        !names.any(|name| modules[level + 1..].contains(&name)),
+                        "{relative:?} imports a later module: {line}"
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,17 +1,21 @@
-//! From a job's SQL to a [`JobPlan`]: a graph to run, views to read, texts to print.
+//! From a job's SQL to a [`JobPlan`]: a graph to run, views to read, texts to print. Start with [`Planner`].
 //!
 //! Everything is planned before anything is opened: a job that cannot run as written is rejected here, with all its errors.
 
 pub use crate::batch::view_query::ViewQuery;
 pub use crate::explain::ExplainFormat;
 pub use crate::explain::analyze::Analysis;
+pub use crate::job::planner::Planner;
 pub use crate::job::results::QueryResult;
-pub use crate::job::{JobPlan, JobTable, PlanOptions, plan, plan_for, plan_in, plan_with};
-pub use crate::settings::definition::{definition, definition_in, definition_with};
+pub use crate::job::{JobPlan, JobTable};
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::{PlanOptions, definition, definition_in, definition_with, plan, plan_for, plan_in, plan_with};
 pub use crate::settings::edition::Edition;
+pub use crate::settings::version::{PlanRule, PlanVersion};
 pub use crate::settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Settings, ViewSharing};
 #[doc(hidden)]
 pub use crate::stream::program::Program;
+pub use crate::stream::program::WrapSource;
 
 /// Batch queries over the current contents of files and tables.
 pub mod batch {

@@ -38,6 +38,9 @@ use crate::parse::{keyword, names, query, shorthand, tokens};
 
 /// The maximum nesting depth of views.
 const VIEWS_DEEP_MAX: usize = 64;
+
+/// The maximum number of view references in a query after expansion. In a job, each takes about four steps.
+const VIEWS_READ_MAX: usize = crate::normalize::size::STEPS_MAX / 4;
 /// The maximum number of paths in `read_csv([…])`: each has its own reader threads.
 const LISTED_MAX: usize = 100;
 
@@ -48,13 +51,14 @@ struct Read<'s> {
     tables: Vec<(String, Arc<dyn TableProvider>)>,
     notes: Vec<String>,
     depth: usize,
+    views_read: usize,
     /// Whether the query, and the views being resolved, select `*`.
     selects_all: bool,
 }
 
 impl BatchSession {
     /// Starts a query and computes its first rows.
-    pub(crate) fn ask(&mut self, query: &Query, span: Span, reading: &Arc<Reading>) -> Result<Answer> {
+    pub(crate) fn run_query(&mut self, query: &Query, span: Span, reading: &Arc<Reading>) -> Result<Answer> {
         self.with_retries(query, span, reading, |mut answer| answer.begin().map(|()| answer))
     }
 
@@ -89,7 +93,7 @@ impl BatchSession {
         let plan = planned(&runtime, &context, statement);
         let plan = plan.map_err(|error| reading.explained(diagnose(&error, span), &found))?;
         let stream = runtime.block_on(async {
-            let plan = interruptible(context.state().create_physical_plan(&plan).await?)?;
+            let plan = interruptible(super::state::physical(&context, self.settings.zone, plan).await?)?;
             execute_stream(plan, context.task_ctx())
         });
         let stream = stream.map_err(|error| to_diagnostic(&error, self.options.memory_bytes))?;
@@ -115,7 +119,8 @@ impl BatchSession {
             let schema = self.schema(query, place_of(query), &Arc::default())?;
             Ok(schema.fields().iter().map(|field| field.name().clone()).collect())
         })?;
-        let mut read = Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0, selects_all: true };
+        let mut read =
+            Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0, views_read: 0, selects_all: true };
         read.resolve(&mut query)?;
         numbers::write_out_numbers_of(&mut query);
         name_fields(&mut query);
@@ -126,7 +131,7 @@ impl BatchSession {
             star_names::make_with(&mut query, &schema_of);
         }
         let internal = |error| Diagnostic::new(Code::Internal, format!("cannot prepare the query: {error}"));
-        let state = session_state(self.settings.zone, Some(self.environment.clone())).map_err(internal)?;
+        let state = session_state(Some(self.environment.clone())).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
         for (name, table) in read.tables {
             context.register_table(datafusion::common::TableReference::bare(name), table).map_err(internal)?;
@@ -261,6 +266,10 @@ impl Read<'_> {
         if let Some(view) = self.session.views.get(name) {
             let mut query = view.clone();
             self.depth += 1;
+            self.views_read += 1;
+            if self.views_read > VIEWS_READ_MAX {
+                return Err(crate::normalize::size::too_large());
+            }
             if self.depth > VIEWS_DEEP_MAX {
                 let message = format!("views are nested more than {VIEWS_DEEP_MAX} levels deep");
                 return Err(Diagnostic::new(Code::QueryTooLarge, message));

@@ -162,7 +162,7 @@ impl BatchSession {
                     return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT is not supported in a batch query")
                         .hint("remove EMIT: a batch query reads the current contents of its files"));
                 }
-                Reply::Rows(Box::new(self.ask(&query.query, statement.span, reading)?))
+                Reply::Rows(Box::new(self.run_query(&query.query, statement.span, reading)?))
             }
             StatementKind::CreateTable(create) => {
                 if let Some(def) = Catalog::default().create_table(create)? {

@@ -6,7 +6,7 @@ use datafusion::common::DataFusionError;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
 use datafusion::logical_expr::{AggregateUDF, LogicalPlan};
-use datafusion::optimizer::Optimizer;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as PlannerStatement;
 use sqlparser::ast::Statement;
@@ -14,20 +14,17 @@ use sqlparser::ast::Statement;
 use super::exact_deviation::deviations;
 use super::exact_sum::ExactTotal;
 use super::{functions, overloads};
-use crate::bind::coercion::analyzer_rules;
 use crate::bind::context::{own_planners, read_as_ours};
-use crate::bind::time::TimeRules;
 use crate::bind::unnest;
+use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Result};
-use crate::optimize::checked_expressions::CheckedExpressions;
-use crate::optimize::query_time;
-use crate::optimize::subquery::batch::BatchJoins;
+use crate::optimize::passes::{self, Phase};
 use crate::parse::types::TideraceTypes;
 use crate::time::Zone;
-use crate::workarounds::{scalar_calls, unnest_keys};
+use crate::workarounds::scalar_calls;
 
-/// A state for one partition, so that rows stay in order. Instants are interpreted in `zone`.
-pub(crate) fn session_state(zone: Zone, environment: Option<Arc<RuntimeEnv>>) -> Result<SessionState, DataFusionError> {
+/// A state for one partition, so that rows stay in order. Use [`physical`] to run a plan with it.
+pub(crate) fn session_state(environment: Option<Arc<RuntimeEnv>>) -> Result<SessionState, DataFusionError> {
     let mut config = SessionConfig::new().with_target_partitions(1);
     read_as_ours(config.options_mut());
     let mut planners = own_planners().to_vec();
@@ -38,13 +35,7 @@ pub(crate) fn session_state(zone: Zone, environment: Option<Arc<RuntimeEnv>>) ->
         .with_expr_planners(planners)
         .with_relation_planners(vec![Arc::new(unnest::UnnestPlanner)])
         .with_type_planner(Arc::new(TideraceTypes))
-        .with_default_features()
-        .with_optimizer_rules(unnest_keys::guarded(Optimizer::new().rules))
-        .with_analyzer_rules(analyzer_rules())
-        .with_analyzer_rule(Arc::new(TimeRules { zone }))
-        .with_analyzer_rule(Arc::new(query_time::Present))
-        .with_analyzer_rule(Arc::new(BatchJoins))
-        .with_analyzer_rule(Arc::new(CheckedExpressions));
+        .with_default_features();
     if let Some(environment) = environment {
         builder = builder.with_runtime_env(environment);
     }
@@ -78,4 +69,23 @@ pub(crate) fn logical(
     scalar_calls::check(statement, |name| context.udf(name).is_ok())?;
     let statement = PlannerStatement::Statement(Box::new(statement.clone()));
     runtime.block_on(async { context.state().statement_to_plan(statement).await })
+}
+
+/// Takes a plan through the passes, and prepares it to run. Instants are interpreted in `zone`.
+pub(crate) async fn physical(
+    context: &SessionContext,
+    zone: Zone,
+    plan: LogicalPlan,
+) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+    let state = context.state();
+    let plan = {
+        let passes = passes::Context {
+            target: passes::Target::Batch(&state),
+            config: state.config_options(),
+            zone,
+            trace: &Trace::default(),
+        };
+        passes.run(Phase::Optimization, passes.run(Phase::Analysis, plan)?)?
+    };
+    state.query_planner().create_physical_plan(&plan, &state).await
 }

@@ -64,14 +64,17 @@ impl ViewQuery {
         self.zone
     }
 
-    /// Runs the query and returns its rows in order. Each view is read at a single epoch, waiting at most `patience` for it.
-    pub fn run(&self, patience: Duration) -> Result<RecordBatch> {
+    /// Runs the query and returns its rows in order. Each view is read at a single epoch, waiting at most `timeout` for it.
+    pub fn run(&self, timeout: Duration) -> Result<RecordBatch> {
         let runtime = runtime()?;
-        let context = self.context(|view| view.snapshot(patience).map(|(_, batches)| batches))?;
+        let context = self.context(|view| view.snapshot(timeout).map(|(_, batches)| batches))?;
         let text = self.statement.to_string();
         let answer = logical(&runtime, &context, &self.statement).and_then(|plan| {
             let schema: SchemaRef = Arc::new(plan.schema().as_arrow().clone());
-            let batches = runtime.block_on(async { context.execute_logical_plan(plan).await?.collect().await })?;
+            let batches = runtime.block_on(async {
+                datafusion::physical_plan::collect(super::state::physical(&context, self.zone, plan).await?, context.task_ctx())
+                    .await
+            })?;
             let schema = batches.first().map_or(schema, RecordBatch::schema);
             Ok(concat_batches(&schema, &batches)?)
         });
@@ -80,7 +83,7 @@ impl ViewQuery {
 
     fn context(&self, rows: impl Fn(&ViewHandle) -> Result<Vec<RecordBatch>>) -> Result<SessionContext> {
         let internal = |error: DataFusionError| Diagnostic::new(Code::Internal, format!("cannot query the view: {error}"));
-        let state = session_state(self.zone, None).map_err(internal)?;
+        let state = session_state(None).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
         for (name, view) in &self.views {
             let table = MemTable::try_new(view.schema().clone(), vec![rows(view)?]).map_err(internal)?;
@@ -161,8 +164,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::connect::memory::MemoryInput;
-    use crate::job::PlanOptions;
-    use crate::job::plan;
+    use crate::plan::Planner;
     use crate::runtime::{Job, JobOptions};
     use arrow::array::{Int64Array, StringArray};
     use arrow::datatypes::{DataType, Field, Schema};
@@ -179,7 +181,7 @@ mod tests {
             "CREATE TABLE t (k STRING, v BIGINT) WITH (connector = 'memory', 'name' = '{name}');
              CREATE MATERIALIZED VIEW Totals AS SELECT k, sum(v) AS Total FROM t GROUP BY k;"
         );
-        let job = plan(&sql, &PlanOptions { cores: 2, ..PlanOptions::default() }).unwrap();
+        let job = Planner::new().cores(2).plan(&sql).unwrap();
         for view in job.views.values() {
             view.start(2);
         }

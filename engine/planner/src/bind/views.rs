@@ -16,11 +16,9 @@ use datafusion::logical_expr::{LogicalPlan, SubqueryAlias, TableSource};
 
 use super::large::stepwise::analyze;
 use crate::diagnostics::external;
-use crate::error::{Code, Diagnostic, Span};
+use crate::error::Span;
+use crate::normalize::size::{STEPS_MAX, too_large};
 use crate::time::Zone;
-
-/// The maximum number of steps in a query after view expansion. A view that is read twice counts twice.
-pub(crate) const STEPS_MAX: usize = 30_000;
 
 /// A view as other queries read it.
 #[derive(Debug)]
@@ -132,19 +130,12 @@ fn expand(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<
         let (inner, more) = view.expanded(config, zone)?;
         steps = steps.saturating_add(more);
         if steps > STEPS_MAX {
-            return Err(too_large());
+            return Err(external(too_large()));
         }
         Ok(Transformed::yes(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(inner, scan.table_name.clone())?)))
     })?;
     if steps > STEPS_MAX {
-        return Err(too_large());
+        return Err(external(too_large()));
     }
     Ok((done.data, steps))
-}
-
-fn too_large() -> datafusion::common::DataFusionError {
-    let message = format!("the query has more than {STEPS_MAX} steps, including those of its views and WITH queries");
-    external(Diagnostic::new(Code::QueryTooLarge, message).hint(
-        "each reference to a view or WITH query counts separately; use CREATE STREAM, which runs once, or split the query into several statements",
-    ))
 }

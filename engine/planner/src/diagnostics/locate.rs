@@ -205,15 +205,14 @@ fn open_at_end(text: &str) -> usize {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use crate::job::PlanOptions;
-    use crate::job::plan;
+    use crate::plan::Planner;
 
     /// The part of `sql` that the first error points at.
     fn pointed(sql: &str) -> String {
         let tables = "CREATE TABLE t (id INT, k STRING, l ARRAY<INT>, r ROW<a INT, b STRING>, ts TIMESTAMP(3))
             WITH ('connector' = 'datagen');\n";
         let all = format!("{tables}{sql};");
-        let errors = plan(&all, &PlanOptions::default()).unwrap_err();
+        let errors = Planner::new().plan(&all).unwrap_err();
         let span = errors.0[0].span.unwrap();
         all[span.start..span.end].to_owned()
     }

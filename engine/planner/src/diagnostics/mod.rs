@@ -4,6 +4,7 @@
 pub(crate) mod flink_notes;
 pub(crate) mod library_messages;
 pub(crate) mod locate;
+pub(crate) mod trace;
 
 use datafusion::common::{DataFusionError, SchemaError};
 use sqlparser::tokenizer::{Location, Span as ParserSpan};

@@ -6,11 +6,13 @@ use arrow::array::ArrayRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use serde::Serialize;
 
-use super::{ExplainFormat, NodeInfo, render};
+use super::{ExplainFormat, Explanation};
 use crate::connect::{Options, Secrets, TableSpec, blackhole};
 use crate::error::{Code, Diagnostic, Result};
 use crate::runtime::graph::{Graph, Role};
 use crate::runtime::{HotKey, Job, JobOptions, NodeProfile, NodeProgress};
+use crate::settings::version::PlanRule;
+use crate::stream::plan::StreamPlan;
 
 /// How often to check whether the input has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -19,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct Analysis {
     pub(crate) graph: Graph,
-    pub(crate) infos: Vec<NodeInfo>,
+    pub(crate) plan: StreamPlan,
+    pub(crate) withheld: Vec<PlanRule>,
     pub(crate) format: ExplainFormat,
     pub(crate) duration: Duration,
     pub(crate) secrets: Secrets,
@@ -29,8 +32,8 @@ impl Analysis {
     /// Runs the statement until its input ends, or for `explain.duration`; returns its plan with what was measured. It begins without
     /// state, and neither writes to a sink nor touches the checkpoints of `options`.
     pub fn run(&self, options: JobOptions) -> Result<String> {
-        let mut infos = self.infos.clone();
-        if !infos.is_empty() {
+        let mut measured = Vec::new();
+        if !self.plan.nodes.is_empty() {
             let (job, profile) = Job::start_profiled(self.without_sinks()?, JobOptions { checkpoints: None, ..options });
             let began = Instant::now();
             while !job.is_finished() && began.elapsed() < self.duration {
@@ -40,12 +43,10 @@ impl Analysis {
             let report = job.wait().map_err(|error| self.secrets.redact_diagnostic(error))?;
             let profiles = profile.nodes();
             let busy: Duration = profiles.iter().map(|node| node.busy).sum();
-            for ((info, progress), profile) in infos.iter_mut().zip(&report.progress.nodes).zip(&profiles) {
-                info.texts().for_each(|text| *text = self.secrets.redact(text));
-                info.measured = Some(Measured::new(progress, profile, busy, &self.secrets));
-            }
+            let nodes = report.progress.nodes.iter().zip(&profiles);
+            measured.extend(nodes.map(|(progress, profile)| Measured::new(progress, profile, busy, &self.secrets)));
         }
-        Ok(render(&self.graph, &infos, self.format))
+        Ok(Explanation { plan: &self.plan, withheld: &self.withheld, measured: &measured }.render(self.format))
     }
 
     fn without_sinks(&self) -> Result<Graph> {

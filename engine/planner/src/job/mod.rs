@@ -1,8 +1,11 @@
 //! Plans a whole job: takes its statements through all stages.
 
 pub(crate) mod limit_reached;
+pub(crate) mod planner;
 pub(crate) mod results;
 pub(crate) mod statements;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
@@ -10,31 +13,17 @@ use arrow::datatypes::SchemaRef;
 
 use self::results::QueryResult;
 use crate::catalog::ColumnSource;
-use crate::connect::{Connectors, Secrets};
-use crate::error::{Code, Diagnostic, Diagnostics, Result};
+use crate::error::Diagnostic;
 use crate::explain::analyze::Analysis;
 use crate::explain::{self, ExplainFormat};
 use crate::operators::materialize::ViewHandle;
 use crate::runtime::graph::Graph;
-use crate::runtime::panicked;
 use crate::settings::Settings;
 use crate::settings::edition::Edition;
-use crate::stream::program::Program;
-
-/// The inputs to planning, other than the SQL.
-#[derive(Clone, Debug, Default)]
-pub struct PlanOptions {
-    /// Values for `${name}` in the SQL.
-    pub variables: BTreeMap<String, String>,
-    /// Values for `SECRET 'name'` in WITH clauses.
-    pub secrets: Secrets,
-    /// Settings as [`SETTINGS`] lists them; `SET` in the SQL wins.
-    pub config: BTreeMap<String, String>,
-    /// How many cores the job will have; 0 counts as 1.
-    pub cores: usize,
-    /// Bare queries collect their rows in [`JobPlan::results`] and do not print them.
-    pub collect_results: bool,
-}
+use crate::settings::version::PlanRule;
+use crate::settings::version::PlanVersion;
+use crate::stream::plan::StreamNode;
+use crate::stream::plan::StreamPlan;
 
 /// A planned job.
 #[derive(Debug)]
@@ -45,7 +34,7 @@ pub struct JobPlan {
     pub settings: Settings,
     /// Its materialized views, by name.
     pub views: BTreeMap<String, ViewHandle>,
-    /// The results of bare queries, in order, with [`PlanOptions::collect_results`].
+    /// The results of bare queries, in order, with [`Planner::collect_results`](planner::Planner::collect_results).
     pub results: Vec<QueryResult>,
     /// The output of SHOW, DESCRIBE and EXPLAIN, in order.
     pub texts: Vec<String>,
@@ -55,7 +44,15 @@ pub struct JobPlan {
     pub notes: Vec<Diagnostic>,
     /// The tables that it creates, in the order of their statements.
     pub tables: Vec<JobTable>,
-    infos: Vec<explain::NodeInfo>,
+    stream: StreamPlan,
+    /// The stream plan of version 1, if that differs.
+    first_version: Option<StreamPlan>,
+    edition: Edition,
+    version: PlanVersion,
+    /// Whether the job sets `plan.version`.
+    is_version_set: bool,
+    withheld: Vec<PlanRule>,
+    definition: String,
 }
 
 /// A table of a job.
@@ -76,68 +73,50 @@ impl JobPlan {
     /// Renders the plan.
     #[must_use]
     pub fn explain(&self, format: ExplainFormat) -> String {
-        explain::render(&self.graph, &self.infos, format)
+        explain::Explanation { plan: &self.stream, withheld: &self.withheld, measured: &[] }.render(format)
+    }
+
+    /// The text that checkpoints are compared with. It stays the same as long as the job's results and state do.
+    #[must_use]
+    pub fn definition(&self) -> &str {
+        &self.definition
+    }
+
+    /// A text to hash in order to identify the plan. Unlike [`explain`](Self::explain), it is the same for a new job and for one that
+    /// resumes with an earlier plan version, unless the job sets `plan.version`.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        let plan = self.first_version.as_ref().filter(|_| !self.is_version_set).unwrap_or(&self.stream);
+        explain::Explanation { plan, withheld: &[], measured: &[] }.render(ExplainFormat::Json)
+    }
+
+    /// The edition of its types and values.
+    #[must_use]
+    pub fn edition(&self) -> Edition {
+        self.edition
+    }
+
+    /// The earliest plan version that gives this plan.
+    #[must_use]
+    pub fn version(&self) -> PlanVersion {
+        self.version
+    }
+
+    /// The rules of later plan versions that would change this plan.
+    #[must_use]
+    pub fn withheld_rules(&self) -> &[PlanRule] {
+        &self.withheld
+    }
+
+    /// Whether both plans have the same operators, with the same parameters, keys and columns. Options of connectors are not compared.
+    #[must_use]
+    pub fn has_same_operators(&self, other: &Self) -> bool {
+        self.stream == other.stream
     }
 
     /// Whether any node is stateful, in which case the job can resume from a checkpoint only with unchanged types.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
-        self.infos.iter().any(|info| info.state.is_some())
+        self.stream.nodes.iter().any(StreamNode::is_stateful)
     }
-
-    /// Redacts secrets from all displayed text.
-    fn hide(&mut self, secrets: &Secrets) {
-        for text in self.texts.iter_mut().chain(self.infos.iter_mut().flat_map(explain::NodeInfo::texts)) {
-            *text = secrets.redact(text);
-        }
-    }
-}
-
-/// Plans a job. `Err` has all errors that could be found, each with its span in `sql`.
-pub fn plan(sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
-    plan_in(Edition::default(), sql, options)
-}
-
-/// As [`plan`], for a job that resumes from state written by another edition.
-pub fn plan_in(edition: Edition, sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
-    plan_with(&Connectors::default(), edition, sql, options)
-}
-
-/// As [`plan_in`], with other connectors and formats than the built-in ones.
-pub fn plan_with(connectors: &Connectors, edition: Edition, sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
-    plan_for(None, connectors, edition, sql, options)
-}
-
-/// As [`plan_in`], for a program that feeds and reads tables itself.
-#[doc(hidden)]
-pub fn plan_for(
-    program: Option<&dyn Program>,
-    connectors: &Connectors,
-    edition: Edition,
-    sql: &str,
-    options: &PlanOptions,
-) -> Result<JobPlan, Diagnostics> {
-    let mut plan = on_a_deep_stack(|| statements::plan(sql, options, edition, program, connectors))
-        .map_err(|errors| Diagnostics(errors.0.into_iter().map(|one| options.secrets.redact_diagnostic(one)).collect()))?;
-    plan.hide(&options.secrets);
-    Ok(plan)
-}
-
-/// The planner thread's stack size; only the used part takes memory. A long `a OR b OR c …` is a deep tree, and trees are walked
-/// by recursion.
-const PLANNING_STACK_BYTES: usize = 512 << 20;
-
-/// Runs `work` on a thread with a deep stack. A panic in a library's planner fails the job, not the process.
-fn on_a_deep_stack(work: impl FnOnce() -> Result<JobPlan, Diagnostics> + Send) -> Result<JobPlan, Diagnostics> {
-    std::thread::scope(|scope| {
-        let planning =
-            std::thread::Builder::new().name("planning".into()).stack_size(PLANNING_STACK_BYTES).spawn_scoped(scope, work);
-        match planning {
-            Err(error) => {
-                let what = format!("cannot start the planner thread: {error}");
-                Err(Diagnostics(vec![Diagnostic::new(Code::Internal, what)]))
-            }
-            Ok(planning) => planning.join().unwrap_or_else(|panic| Err(Diagnostics(vec![panicked(&*panic)]))),
-        }
-    })
 }

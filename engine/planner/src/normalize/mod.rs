@@ -14,6 +14,7 @@ pub(crate) mod named_window;
 pub(crate) mod numbers;
 pub(crate) mod rewrite;
 pub(crate) mod row_values;
+pub(crate) mod size;
 pub(crate) mod state_ttl;
 #[cfg(test)]
 mod tests;

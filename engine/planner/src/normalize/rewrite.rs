@@ -97,6 +97,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        self.errors.extend(super::size::check(query).err());
         hints::check(query, self.errors);
         unsupported::check(query, self.is_batch, self.errors);
         self.errors.extend(state_ttl::rewrite(query).err());

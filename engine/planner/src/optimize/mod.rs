@@ -1,9 +1,10 @@
-//! Stage 4: rewrites of logical plans.
+//! Stage 4: rewrites of logical plans. [`passes`] lists them in their order.
 
 pub(crate) mod checked_expressions;
 pub(crate) mod distinct_on;
 pub(crate) mod filters;
 pub(crate) mod join_condition;
+pub(crate) mod passes;
 pub(crate) mod query_time;
 pub(crate) mod rules;
 pub(crate) mod set_operation;

@@ -7,51 +7,41 @@ use sqlparser::tokenizer::{Token, Tokenizer};
 use super::edition::Edition;
 use crate::connect::Connectors;
 use crate::parse::dialect::TideraceDialect;
+use crate::settings::version::PlanVersion;
 
 /// Settings that change how a job runs, not its results.
 const RUNTIME_SETTINGS: &[&str] =
     &["engine.mode", "engine.tick", "engine.memory", "join.cross.max-rows", "state.", "checkpoint."];
 
-/// The statements without comments, white space and settings of how the job runs, with the values of variables and all other settings.
+/// The statements without comments, white space, and settings and options that don't affect results, followed by the values of
+/// variables and other settings, the edition and the plan version.
 ///
-/// Omits the edition, as old checkpoints do; see [`definition_in`].
-#[must_use]
-pub fn definition(sql: &str, variables: &BTreeMap<String, String>, config: &BTreeMap<String, String>) -> String {
-    definition_in(Edition::First, sql, variables, config)
-}
-
-/// Like `definition`, for a job planned in `edition`. State is not compatible across editions.
-#[must_use]
-pub fn definition_in(
-    edition: Edition,
-    sql: &str,
-    variables: &BTreeMap<String, String>,
-    config: &BTreeMap<String, String>,
-) -> String {
-    definition_with(&Connectors::default(), edition, sql, variables, config)
-}
-
-/// Like `definition_in`, but omits options that `connectors` declare irrelevant to results, and variables used only in them.
-#[must_use]
-pub fn definition_with(
+/// Without a `version`, the setting `plan.version` stays in the text instead.
+pub(crate) fn definition(
     connectors: &Connectors,
     edition: Edition,
+    version: Option<PlanVersion>,
     sql: &str,
     variables: &BTreeMap<String, String>,
     config: &BTreeMap<String, String>,
 ) -> String {
-    let mut left_out = String::new();
-    let text = statements(sql, connectors, &mut left_out);
+    let is_omitted = |key: &str| is_of_running(key) || version.is_some() && key.eq_ignore_ascii_case(super::version::SETTING);
+    let mut omitted = String::new();
+    let text = statements(sql, connectors, &is_omitted, &mut omitted);
     // Outside of quotes a variable is several tokens.
     let dense = text.replace(' ', "");
-    let is_left_out = |used: String| left_out.contains(&used) && !dense.contains(&used);
-    let variables: BTreeMap<_, _> = variables.iter().filter(|(name, _)| !is_left_out(format!("${{{name}}}"))).collect();
-    let config: BTreeMap<_, _> = config.iter().filter(|(key, _)| !is_of_running(key)).collect();
-    let definition = format!("{text}\n{variables:?}\n{config:?}");
+    let is_unused = |reference: String| omitted.contains(&reference) && !dense.contains(&reference);
+    let variables: BTreeMap<_, _> = variables.iter().filter(|(name, _)| !is_unused(format!("${{{name}}}"))).collect();
+    let config: BTreeMap<_, _> = config.iter().filter(|(key, _)| !is_omitted(key)).collect();
+    let mut definition = format!("{text}\n{variables:?}\n{config:?}");
     match edition {
-        Edition::First => definition,
-        Edition::Second => definition + "\nedition 2",
+        Edition::First => {}
+        Edition::Second => definition += "\nedition 2",
     }
+    if let Some(version) = version.filter(|version| *version > PlanVersion::FIRST) {
+        definition += &format!("\nplan version {version}");
+    }
+    definition
 }
 
 fn is_of_running(key: &str) -> bool {
@@ -59,16 +49,16 @@ fn is_of_running(key: &str) -> bool {
     RUNTIME_SETTINGS.iter().any(|of| key == *of || of.ends_with('.') && key.starts_with(of))
 }
 
-fn statements(sql: &str, connectors: &Connectors, left_out: &mut String) -> String {
+fn statements(sql: &str, connectors: &Connectors, is_omitted: &dyn Fn(&str) -> bool, omitted: &mut String) -> String {
     // SQL that can't be tokenized can't be planned either.
     let Ok(tokens) = Tokenizer::new(&TideraceDialect, sql).with_unescape(false).tokenize() else { return sql.to_owned() };
     let tokens: Vec<_> = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_) | Token::EOF)).collect();
     let mut text = String::new();
     for statement in tokens.split(|token| *token == Token::SemiColon) {
-        if statement.is_empty() || sets(statement).is_some_and(|key| is_of_running(&key)) {
+        if statement.is_empty() || sets(statement).is_some_and(|key| is_omitted(&key)) {
             continue;
         }
-        for token in without_options_of_running(statement, connectors, left_out).as_deref().unwrap_or(statement) {
+        for token in without_options_of_running(statement, connectors, omitted).as_deref().unwrap_or(statement) {
             text.push_str(&token.to_string());
             text.push(' ');
         }
@@ -77,8 +67,8 @@ fn statements(sql: &str, connectors: &Connectors, left_out: &mut String) -> Stri
     text
 }
 
-/// A statement with `WITH ('connector' = …)`, without the options that change no result; their text is added to `left_out`.
-fn without_options_of_running(statement: &[Token], connectors: &Connectors, left_out: &mut String) -> Option<Vec<Token>> {
+/// A statement with `WITH ('connector' = …)`, without the options that change no result; their text is added to `omitted`.
+fn without_options_of_running(statement: &[Token], connectors: &Connectors, omitted: &mut String) -> Option<Vec<Token>> {
     let opens = |pair: &[Token]| matches!(pair, [Token::Word(word), Token::LParen] if word.value.eq_ignore_ascii_case("WITH"));
     let start = statement.windows(2).position(opens)? + 2;
     let end = start + statement[start..].iter().position(|token| *token == Token::RParen)?;
@@ -87,7 +77,7 @@ fn without_options_of_running(statement: &[Token], connectors: &Connectors, left
     let changes_nothing =
         |option: &&[Token]| unquoted(option).split_once('=').is_some_and(|(key, _)| connectors.is_of_running(&connector, key));
     let (dropped, kept): (Vec<&[Token]>, Vec<&[Token]>) = options.partition(changes_nothing);
-    left_out.extend(dropped.into_iter().map(unquoted));
+    omitted.extend(dropped.into_iter().map(unquoted));
     Some([&statement[..start], kept.join(&Token::Comma).as_slice(), &statement[end..]].concat())
 }
 
@@ -107,6 +97,19 @@ fn sets(statement: &[Token]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn definition_in(
+        edition: Edition,
+        sql: &str,
+        variables: &BTreeMap<String, String>,
+        config: &BTreeMap<String, String>,
+    ) -> String {
+        super::definition(&Connectors::default(), edition, Some(PlanVersion::FIRST), sql, variables, config)
+    }
+
+    fn definition(sql: &str, variables: &BTreeMap<String, String>, config: &BTreeMap<String, String>) -> String {
+        definition_in(Edition::First, sql, variables, config)
+    }
 
     fn of(sql: &str) -> String {
         definition(sql, &BTreeMap::new(), &BTreeMap::new())

@@ -3,12 +3,14 @@
 pub(crate) mod definition;
 pub(crate) mod edition;
 pub(crate) mod joins;
+pub(crate) mod version;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use self::joins::JoinSettings;
+use self::version::PlanVersion;
 use crate::connect::{OptionSpec, OptionType, parse_bytes, parse_duration};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::operators::RowPolicy;
@@ -93,6 +95,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("true"),
         required: false,
         doc: "Whether a join retracts the results of an expired row. false: keep them, as Flink does.",
+    },
+    OptionSpec {
+        key: version::SETTING,
+        kind: OptionType::Integer,
+        default: None,
+        required: false,
+        doc: "Version of the planner's rules, 1 or 2. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest.",
     },
     OptionSpec {
         key: "source.project",
@@ -384,6 +393,10 @@ impl Settings {
                     _ => return Err(wrong("auto, always or never")),
                 }
             }
+            // Only checked here: the planner of a job reads the value itself.
+            version::SETTING => {
+                PlanVersion::parse(value).ok_or_else(|| wrong(&format!("a number from 1 to {}", PlanVersion::NEWEST)))?;
+            }
             "explain.duration" => {
                 self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
             }
@@ -421,6 +434,9 @@ impl Settings {
                 self.zone = Zone::parse(value).ok_or_else(|| wrong("a time zone such as 'Europe/Berlin' or '+02:00'"))?;
             }
             "state.directory" | "checkpoint.directory" => {
+                if is_url(value) {
+                    return Err(wrong("the path of a local directory, not a URL"));
+                }
                 let is_path = !value.trim().is_empty() && !value.contains('\0');
                 let path = is_path.then(|| PathBuf::from(value)).ok_or_else(|| wrong("the path of a directory"))?;
                 let directory =
@@ -468,6 +484,13 @@ pub enum ViewSharing {
     Never,
 }
 
+fn is_url(value: &str) -> bool {
+    let is_scheme = |text: &str| {
+        text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+    };
+    value.trim_start().split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme))
+}
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]

@@ -1,6 +1,8 @@
-//! Turns an optimized logical plan into nodes of a graph. Each logical node has an arm; one that can't be run is refused here, with a code.
+//! Turns an optimized logical plan into nodes of a stream plan. Each logical node has an arm; one that can't be run is refused here, with a code.
 
-use std::collections::{HashMap, HashSet};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -23,35 +25,44 @@ use crate::bind::window_call::WindowTvf;
 use crate::compile::{LogicalStep, compile};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result, Span};
-use crate::explain::NodeInfo;
 use crate::expr;
 use crate::ids::NodeId;
-use crate::operators::chain::ChainOperator;
-use crate::operators::{Operator, PORT_MAIN, PORT_REJECTED, RowPolicy};
+use crate::operators::{PORT_MAIN, PORT_REJECTED, RowPolicy};
 use crate::optimize::{set_operation, time_join};
-use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role, Route};
+use crate::runtime::graph::Route;
 use crate::settings::joins::JoinSettings;
+use crate::settings::version::PlanRule;
+use crate::settings::version::PlanVersion;
 use crate::settings::{AggregatePhases, LengthPolicy};
 use crate::state::Consistency;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Description;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::NotCompared;
+use crate::stream::plan::StreamNode;
+use crate::stream::plan::StreamPlan;
+use crate::stream::program::WrapSource;
 use crate::time::Zone;
 
-/// Builds the graph of one job.
+/// Builds the stream plan of one job.
 pub(crate) struct Builder<'t> {
     /// The embedding program, if it provides its own tables.
     pub program: Option<&'t dyn Program>,
-    pub graph: Graph,
-    pub infos: Vec<NodeInfo>,
+    /// Replaces the connector's source of each table.
+    pub wrap_source: Option<&'t WrapSource>,
+    pub plan: StreamPlan,
     pub tables: Tables<'t>,
     /// Streams and materialized views, by name.
     pub shared: HashMap<String, Stream>,
     /// Their queries.
     pub shared_plans: HashMap<String, LogicalPlan>,
-    /// Planned subplans. The flag is `derives_bounds`.
+    /// Planned subplans. The flag is `is_retry`.
     memo: HashMap<(LogicalPlan, Emission, bool), Stream>,
     pub policy: RowPolicy,
     pub consistency: Consistency,
     /// Non-source nodes governed by a table's `on_error`, mapped to that table's name.
-    pub judged_as: HashMap<NodeId, String>,
+    pub policy_tables: HashMap<NodeId, String>,
     pub cores: usize,
     pub allowed_future_us: Option<i64>,
     pub phases: AggregatePhases,
@@ -59,9 +70,11 @@ pub(crate) struct Builder<'t> {
     pub lengths: LengthPolicy,
     /// The rules for time zones and precision, for sinks that take times as another type.
     pub times: TimeRules,
-    /// Whether to bound state by conditions that only imply a window or an interval. That makes rows late which a plain join or
-    /// aggregation accepts, and has other state, so it is reserved for otherwise refused statements and their inputs.
-    pub derives_bounds: bool,
+    pub version: PlanVersion,
+    /// The versioned rules that the job has given a chance to apply, whether or not `version` has them.
+    pub rules_met: &'t RefCell<BTreeSet<PlanRule>>,
+    /// Version 1 only: whether the statement, or one that reads it, was rejected without implied bounds.
+    pub is_retry: bool,
     pub next_window: u32,
     pub top_ns: top_n::Planned,
     /// Where late rows of the current statement go: set by window aggregations, read by the statement's planner.
@@ -73,25 +86,27 @@ pub(crate) struct Builder<'t> {
 }
 
 impl<'t> Builder<'t> {
-    pub(crate) fn new(tables: Tables<'t>, policy: RowPolicy, cores: usize) -> Self {
+    pub(crate) fn new(tables: Tables<'t>, policy: RowPolicy, cores: usize, rules_met: &'t RefCell<BTreeSet<PlanRule>>) -> Self {
         Self {
             program: None,
-            graph: Graph::default(),
-            infos: Vec::new(),
+            wrap_source: None,
+            plan: StreamPlan::default(),
             tables,
             shared: HashMap::new(),
             shared_plans: HashMap::new(),
             memo: HashMap::new(),
             policy,
             consistency: Consistency::Strict,
-            judged_as: HashMap::new(),
+            policy_tables: HashMap::new(),
             cores,
             allowed_future_us: None,
             phases: AggregatePhases::Auto,
             joins: JoinSettings::default(),
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },
-            derives_bounds: false,
+            version: PlanVersion::NEWEST,
+            rules_met,
+            is_retry: false,
             next_window: 0,
             top_ns: HashMap::new(),
             late_outputs: Vec::new(),
@@ -101,31 +116,39 @@ impl<'t> Builder<'t> {
         }
     }
 
-    /// Adds a node; its id is its index.
-    pub(crate) fn add(&mut self, kind: &str, role: Role, inputs: Vec<Input>, schema: SchemaRef, info: NodeInfo) -> NodeId {
-        let id = NodeId(self.graph.nodes.len() as u32);
-        let name = format!("{kind}#{id}");
+    /// Adds a node.
+    pub(crate) fn add(&mut self, op: StreamOp, inputs: Vec<Edge>, schema: SchemaRef, info: NodeInfo) -> NodeId {
+        let id = self.plan.next_id();
         let mut policy = self.policy;
-        if !matches!(role, Role::Source(_) | Role::Sink(_))
-            && let Some(table) = self.judging_table(&inputs)
+        if !matches!(op, StreamOp::Sink(_))
+            && let Some(table) = self.policy_table(&inputs)
         {
-            policy = self.graph.nodes[inputs[0].from.0 as usize].policy;
-            self.judged_as.insert(id, table);
+            policy = self.plan[inputs[0].from].policy;
+            self.policy_tables.insert(id, table);
         }
-        self.graph.nodes.push(NodeSpec { id, name: name.clone(), role, inputs, policy, schema });
-        self.infos.push(NodeInfo { name, statement: Some(self.statement), ..info });
+        let NodeInfo { changes, bound, text } = info;
+        let (name, text) =
+            (format!("{}#{id}", op.name_prefix()), NotCompared(Description { statement: Some(self.statement), ..text }));
+        self.plan.nodes.push(StreamNode {
+            name,
+            op,
+            inputs,
+            schema,
+            policy,
+            changes,
+            bound,
+            expiry: None,
+            keeps_only_inserts: false,
+            text,
+        });
         id
     }
 
-    pub(crate) fn operator(
-        &mut self,
-        kind: &str,
-        factory: OperatorFactory,
-        inputs: Vec<Input>,
-        schema: SchemaRef,
-        info: NodeInfo,
-    ) -> NodeId {
-        self.add(kind, Role::Operator(factory), inputs, schema, info)
+    /// Whether to bound an operator's state by a window or an interval that the query only implies. `is_suitable` is false where that
+    /// has no use, or would override a STATE_TTL hint.
+    pub(crate) fn uses_implied_bound(&self, is_suitable: bool) -> bool {
+        self.rules_met.borrow_mut().insert(PlanRule::ImpliedBounds);
+        if self.version.has(PlanRule::ImpliedBounds) { is_suitable } else { self.is_retry }
     }
 
     pub(crate) fn refuse(&self, error: &DataFusionError) -> Diagnostic {
@@ -138,7 +161,7 @@ impl<'t> Builder<'t> {
 
     /// Plans `plan`. `emission` is for the topmost stateful node.
     pub(crate) fn build(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
-        let key = (plan.clone(), self.late.written(emission), self.derives_bounds);
+        let key = (plan.clone(), self.late.written(emission), self.is_retry);
         let shareable = !matches!(
             plan,
             LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Filter(_)
@@ -288,32 +311,20 @@ impl<'t> Builder<'t> {
         Ok(stream)
     }
 
-    /// `node` and the nodes that it reads, directly or not, as far as `follows` holds for them.
-    pub(crate) fn upstream(&self, node: NodeId, follows: impl Fn(&NodeInfo) -> bool) -> HashSet<usize> {
-        let (mut open, mut seen) = (vec![node.0 as usize], HashSet::new());
-        while let Some(at) = open.pop() {
-            if follows(&self.infos[at]) && seen.insert(at) {
-                open.extend(self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
-            }
-        }
-        seen
-    }
-
     /// Removes the last node, an unused source.
     pub(crate) fn remove_last_source(&mut self) {
-        let removed = self.graph.nodes.pop().map(|node| node.id);
-        self.infos.pop();
+        let removed = self.plan.nodes.pop().map(|_| self.plan.next_id());
         self.tables.built.retain(|_, stream| Some(stream.node) != removed);
         self.memo.retain(|_, stream| Some(stream.node) != removed);
     }
 
     /// Adds nodes for a stream's window and steps; afterwards it has neither.
     pub(crate) fn materialize(&mut self, stream: Stream) -> Result<Stream> {
-        self.place(stream, None)
+        self.add_steps(stream, None)
     }
 
     /// Like `materialize`. Rows whose column `event_time` is NULL are refused while their original columns are still known.
-    fn place(&mut self, mut stream: Stream, event_time: Option<usize>) -> Result<Stream> {
+    fn add_steps(&mut self, mut stream: Stream, event_time: Option<usize>) -> Result<Stream> {
         if let Some(window) = stream.window.take() {
             let before = Stream {
                 steps: window.before.clone(),
@@ -325,7 +336,7 @@ impl<'t> Builder<'t> {
                 unique_keys: Vec::new(),
                 ..stream.clone()
             };
-            let placed = self.place(before, (!window.id.is_processing).then_some(window.time))?;
+            let placed = self.add_steps(before, (!window.id.is_processing).then_some(window.time))?;
             let (node, schema) = window_assign::assign(self, &placed, &window)?;
             stream.node = node;
             stream.port = PORT_MAIN;
@@ -336,12 +347,11 @@ impl<'t> Builder<'t> {
             if let Some(column) = event_time {
                 chain = chain.with_event_time(column);
             }
-            let info = NodeInfo::new("Chain").notes(&stream.notes).shown(&stream.shown);
+            let info = NodeInfo::default().notes(&stream.notes).shown(&stream.shown);
             let schema = chain.output().clone();
-            let make = if join::halves_updates(self, stream.node) { ChainOperator::behind_join } else { ChainOperator::new };
-            let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(make(chain.clone())) as Box<dyn Operator>));
-            let input = Input { from: stream.node, port: stream.port, route: Route::Local };
-            stream.node = self.operator("Chain", factory, vec![input], schema.clone(), info.kind(stream.kind));
+            let op = StreamOp::Chain { chain, is_behind_join: join::halves_updates(self, stream.node) };
+            let input = Edge { from: stream.node, port: stream.port, route: Route::Local };
+            stream.node = self.add(op, vec![input], schema.clone(), info.changes(stream.kind));
             stream.port = PORT_MAIN;
             stream.base = with_types(&stream.schema, &schema).map_err(|e| self.refuse(&e))?;
         } else {
@@ -368,29 +378,26 @@ impl<'t> Builder<'t> {
 
     /// The table whose `on_error` applies to a node that reads these inputs: a table's own policy applies to its rows until they are
     /// combined with those of another table.
-    pub(crate) fn judging_table(&self, inputs: &[Input]) -> Option<String> {
-        let table_of = |input: &Input| {
-            let spec = &self.graph.nodes[input.from.0 as usize];
+    pub(crate) fn policy_table(&self, inputs: &[Edge]) -> Option<String> {
+        let table_of = |input: &Edge| {
+            let node = &self.plan[input.from];
             let has_own = |name: &String| self.tables.planned.get(name).is_some_and(|table| table.on_error.is_some());
-            match spec.role {
+            match node.op {
                 // The policy isn't applied to rejected rows again, which would loop forever.
                 _ if input.port == PORT_REJECTED => None,
-                Role::Source(_) => Some(&spec.name).filter(|name| has_own(name)),
-                _ => self.judged_as.get(&input.from),
+                StreamOp::Source(_) | StreamOp::Values(_) => Some(&node.name).filter(|name| has_own(name)),
+                _ => self.policy_tables.get(&input.from),
             }
         };
         let first = table_of(inputs.first()?)?;
         inputs.iter().all(|input| table_of(input) == Some(first)).then(|| first.clone())
     }
 
-    /// Edges for the rejected rows of every node under `dead_letter`.
+    /// The nodes that send their rejected rows to a dead-letter table.
     pub(crate) fn rejecting_nodes(&self) -> Vec<NodeId> {
-        self.graph
-            .nodes
-            .iter()
-            .filter(|n| n.policy == RowPolicy::DeadLetter && !matches!(n.role, Role::Sink(_) | Role::Union))
-            .map(|n| n.id)
-            .collect()
+        let rejects =
+            |node: &StreamNode| node.policy == RowPolicy::DeadLetter && !matches!(node.op, StreamOp::Sink(_) | StreamOp::Union);
+        self.plan.iter().filter(|(_, node)| rejects(node)).map(|(id, _)| id).collect()
     }
 
     /// The port of rejected rows.

@@ -1,32 +1,35 @@
 //! `table.exec.state.ttl`, and the hint STATE_TTL outside of joins.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 
 use super::builder::Builder;
-use super::properties::{ChangeKind, StateBound};
+use super::properties::ChangeKind;
 use crate::error::{Code, Result};
-use crate::ids::{CoreId, NodeId};
+use crate::ids::NodeId;
 use crate::normalize::state_ttl;
-use crate::operators::Operator;
-use crate::operators::expiry::{Expiring, ExpiryPlan};
+use crate::operators::expiry::ExpiryPlan;
 use crate::parse::interval;
-use crate::runtime::graph::Role;
+use crate::stream::plan::Retention;
 
 /// The hints of a job, by the aliases that stand for them.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     /// The hint on the input of the operator being planned.
     current: Option<String>,
-    heeded: HashSet<String>,
+    used: HashSet<String>,
 }
 
 impl Hints {
+    /// Whether the input of the operator being planned has a hint.
+    pub(crate) fn is_hinted(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Selects the hint for the next operator, which reads the already planned `input`.
-    pub(crate) fn turn_to(&mut self, mut input: &LogicalPlan) {
+    pub(crate) fn select(&mut self, mut input: &LogicalPlan) {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
         while hint(input).is_none() && matches!(input, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_)) {
             input = input.inputs()[0];
@@ -44,7 +47,7 @@ fn hint(plan: &LogicalPlan) -> Option<&str> {
 pub(crate) fn ttl_us(builder: &mut Builder<'_>, keys: &[usize]) -> Option<i64> {
     keys.first()?;
     let hints = &mut builder.ttl_hints;
-    hints.heeded.extend(hints.current.clone());
+    hints.used.extend(hints.current.clone());
     Some(hints.current.as_deref().and_then(state_ttl::of_keys).unwrap_or(builder.joins.state_ttl_us)).filter(|us| *us > 0)
 }
 
@@ -64,29 +67,25 @@ pub(crate) enum Kept {
 /// Gives the last node its time to live, if it has one. `keys` are columns of its input.
 pub(crate) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Result<()> {
     let Some(ttl_us) = ttl_us(builder, keys) else { return Ok(()) };
-    let (at, nodes) = (builder.infos.len() - 1, &mut builder.graph.nodes);
-    let info = &mut builder.infos[at];
+    let id = NodeId(builder.plan.next_id().0 - 1);
+    let node = &builder.plan[id];
     let plan = ExpiryPlan {
-        input: nodes[nodes[at].inputs[0].from.0 as usize].schema.clone(),
+        input: builder.plan[node.inputs[0].from].schema.clone(),
         keys: keys.to_vec(),
         ttl_us,
         renews: kept != Kept::Seen,
-        retracts: builder.joins.retracts_state && info.changes == ChangeKind::Retract,
+        retracts: builder.joins.retracts_state && node.changes == ChangeKind::Retract,
         keeps_rows: kept == Kept::Changing,
     };
     let (since, results) = (if plan.renews { "last" } else { "first" }, if plan.retracts { "are retracted" } else { "stay" });
     let how = format!("a key is forgotten {} after its {since} row; its results {results}", interval::literal(0, 0, ttl_us));
-    info.has_ttl = true;
-    info.bound = match kept {
-        Kept::Seen | Kept::Fixed => StateBound::Watermark(how),
-        Kept::Growing => StateBound::Keys(format!("every different value of a key that stays active; {how}")),
-        Kept::Changing => StateBound::Keys(format!("every current row of a key that stays active; {how}")),
+    let retention = match kept {
+        Kept::Seen | Kept::Fixed => Retention::watermark(how),
+        Kept::Growing => Retention::keys(format!("every different value of a key that stays active; {how}")),
+        Kept::Changing => Retention::keys(format!("every current row of a key that stays active; {how}")),
     };
-    if let Role::Operator(factory) = &mut nodes[at].role {
-        let make = factory.clone();
-        *factory = Arc::new(move |core| Ok(Box::new(Expiring::new(make(core)?, &plan, NodeId(at as u32))?) as Box<dyn Operator>));
-        factory(CoreId(0))?;
-    }
+    builder.plan[id].set_retention(retention);
+    builder.plan[id].expiry = Some(plan);
     Ok(())
 }
 
@@ -109,7 +108,7 @@ pub(crate) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Res
 
 /// Refuses a statement with a hint that no operator has used.
 pub(crate) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
-    if !plan.exists(|node| Ok(hint(node).is_some_and(|name| !builder.ttl_hints.heeded.contains(name)))).unwrap_or(false) {
+    if !plan.exists(|node| Ok(hint(node).is_some_and(|name| !builder.ttl_hints.used.contains(name)))).unwrap_or(false) {
         return Ok(());
     }
     Err(builder.unsupported(

@@ -57,23 +57,31 @@ impl DerivedEnd {
         }
     }
 
-    /// The end of the window value among the keys of a group or partition.
-    pub(crate) fn of_keys(builder: &Builder<'_>, stream: &Stream, keys: &[Expr]) -> Option<Self> {
-        let key = keys.iter().find(|key| builder.derives_bounds && matches!(role(stream, key), TimeRole::Window(_)))?;
-        Self::of(stream, key)
+    /// The end of the window value among the keys of a group or partition. `is_useful`: whether the operator could release state by it.
+    pub(crate) fn of_keys(builder: &Builder<'_>, stream: &Stream, keys: &[Expr], is_useful: bool) -> Option<Self> {
+        let key = keys.iter().find(|key| matches!(role(stream, key), TimeRole::Window(_)))?;
+        let has_end = keys.iter().any(|key| matches!(role(stream, key), TimeRole::WindowEnd(_) | TimeRole::WindowTime(_)));
+        Self::of(stream, key).filter(|_| builder.uses_implied_bound(is_useful && !has_end && !builder.ttl_hints.is_hinted()))
     }
 
     /// The index of a join key whose equality implies equal window ends, and those ends. `None` if the key has the ends already.
-    pub(crate) fn of_join(builder: &Builder<'_>, sides: &[Stream; 2], keys: &[Vec<Expr>; 2]) -> Option<(usize, [Self; 2])> {
+    pub(crate) fn of_join(
+        builder: &Builder<'_>,
+        sides: &[Stream; 2],
+        keys: &[Vec<Expr>; 2],
+        is_hinted: bool,
+    ) -> Option<(usize, [Self; 2])> {
         let has_ends = |at: usize| (0..2).all(|side| matches!(role(&sides[side], &keys[side][at]), TimeRole::WindowEnd(_)));
-        if !builder.derives_bounds || (0..keys[0].len()).any(has_ends) {
+        if (0..keys[0].len()).any(has_ends) {
             return None;
         }
-        (0..keys[0].len()).find_map(|at| {
-            let (left, right) = (Self::of(&sides[0], &keys[0][at])?, Self::of(&sides[1], &keys[1][at])?);
-            (left.id.length_us == right.id.length_us && left.id.is_processing == right.id.is_processing)
-                .then_some((at, [left, right]))
-        })
+        (0..keys[0].len())
+            .find_map(|at| {
+                let (left, right) = (Self::of(&sides[0], &keys[0][at])?, Self::of(&sides[1], &keys[1][at])?);
+                (left.id.length_us == right.id.length_us && left.id.is_processing == right.id.is_processing)
+                    .then_some((at, [left, right]))
+            })
+            .filter(|_| builder.uses_implied_bound(!is_hinted))
     }
 
     /// Plans `aggregate` with this end as an additional, first key.

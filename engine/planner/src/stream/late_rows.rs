@@ -4,7 +4,6 @@
 //! are appended at the end of the graph, so that all other nodes keep the indexes they have in checkpoints without these paths.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
@@ -18,9 +17,7 @@ use crate::bind::time::TimeRules;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::expr::{columns, unqualified};
 use crate::ids::NodeId;
-use crate::operators::late_inserts::LateInserts;
-use crate::operators::{Operator, PORT_LATE};
-use crate::runtime::graph::Role;
+use crate::operators::PORT_LATE;
 use crate::time::Zone;
 
 /// The steps of a job whose late rows are wanted.
@@ -68,7 +65,7 @@ fn steps_before(builder: &Builder<'_>, last: NodeId) -> Vec<NodeId> {
     let (mut open, mut seen) = (vec![last], BTreeSet::new());
     while let Some(node) = open.pop() {
         if seen.insert(node) && builder.shared.values().all(|stream| stream.node != node) {
-            open.extend(builder.graph.nodes[node.0 as usize].inputs.iter().map(|input| input.from));
+            open.extend(builder.plan[node].inputs.iter().map(|input| input.from));
         }
     }
     seen.into_iter().filter(|node| builder.late.steps.contains_key(node)).collect()
@@ -153,11 +150,8 @@ fn connect(builder: &mut Builder<'_>, node: NodeId, target: &Target, span: Span)
         rows =
             unqualified(&Schema::new(fields)).and_then(|schema| rows.project(&exprs, &schema)).map_err(|e| builder.refuse(&e))?;
     }
-    let chain = builder.graph.nodes.len();
+    let chain = builder.plan.next_id();
     sink::side(builder, rows, target, span, CLAUSE)?;
-    if let Role::Operator(factory) = &mut builder.graph.nodes[chain].role {
-        let make = factory.clone();
-        *factory = Arc::new(move |core| Ok(Box::new(LateInserts(make(core)?)) as Box<dyn Operator>));
-    }
+    builder.plan[chain].keeps_only_inserts = true;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Stage 5: logical plans to streaming operators. [`builder`] has one arm for each logical node; the other files plan one operator
-//! each.
+//! Stage 5: logical plans to a typed [stream plan](plan::StreamPlan). [`builder`] has one arm for each logical node, the other files
+//! plan one kind of operator each, and [`op`] lists the operators.
 
 pub(crate) mod aggregate;
 pub(crate) mod builder;
@@ -10,6 +10,8 @@ pub(crate) mod io;
 pub(crate) mod join;
 pub(crate) mod known_rows;
 pub(crate) mod late_rows;
+pub(crate) mod op;
+pub(crate) mod plan;
 pub(crate) mod program;
 pub(crate) mod properties;
 pub(crate) mod rank;

@@ -16,3 +16,6 @@ pub trait Program: fmt::Debug + Sync {
     /// Where the rows of a bare query go.
     fn result(&self, name: &str, schema: &SchemaRef) -> SinkRef;
 }
+
+/// Given a table's name and its connector's source, returns the source to read instead.
+pub type WrapSource = dyn Fn(&str, SourceRef) -> SourceRef + Send + Sync;

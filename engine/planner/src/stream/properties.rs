@@ -55,9 +55,10 @@ pub(crate) enum Session {
 }
 
 /// How rows of a stream change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ChangeKind {
     /// Rows are only added.
+    #[default]
     Append,
     /// Rows are added and retracted.
     Retract,
@@ -67,19 +68,6 @@ impl ChangeKind {
     pub(crate) fn and(self, other: Self) -> Self {
         if self == Self::Append && other == Self::Append { Self::Append } else { Self::Retract }
     }
-}
-
-/// What bounds the state of a node, for EXPLAIN and `state.require_bound`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StateBound {
-    /// The node is stateless.
-    None,
-    /// State is dropped as the watermark advances.
-    Watermark(String),
-    /// A fixed amount, regardless of input.
-    Fixed(String),
-    /// One entry for each group: bounded only if the keys are.
-    Keys(String),
 }
 
 /// A window function that isn't a node yet: the aggregation above may assign its windows itself.

@@ -342,8 +342,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::explain::ExplainFormat;
-    use crate::job::PlanOptions;
-    use crate::job::plan;
+    use crate::plan::Planner;
 
     /// The projection of `SELECT expr` as EXPLAIN shows it.
     fn shown(expr: &str) -> String {
@@ -353,7 +352,7 @@ mod tests {
              CREATE TABLE o (v STRING) WITH ('connector' = 'print');
              INSERT INTO o SELECT CAST({expr} AS STRING) AS v FROM t;"
         );
-        let plan = plan(&sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{expr}: {e}"));
+        let plan = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{expr}: {e}"));
         let text = plan.explain(ExplainFormat::Text);
         let line = text.lines().find_map(|l| l.trim().strip_prefix("· project ")).unwrap_or_else(|| panic!("{text}")).to_owned();
         let inner = line.strip_suffix(" AS v").unwrap_or(&line);

@@ -8,17 +8,22 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, binary
 
 use super::builder::Builder;
 use super::known_rows;
-use super::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use super::properties::{ChangeKind, Stream, TimeRole};
 use super::rank::{Partitioned, narrowed};
 use super::sql_text::spell;
 use crate::compile::physical;
 use crate::error::{Code, Result};
-use crate::explain::NodeInfo;
 use crate::expr::clock::{bind_time, time_function};
 use crate::expr::{literal, unqualified};
 use crate::functions::{AT_TIME_ZONE, DATE_ADD, DATE_SUBTRACT, INTERVAL_LENGTH, TIME_CUT};
 use crate::operators::chain::{EPOCH_TIME_COLUMN, time_fields};
-use crate::operators::temporal_filter::{TemporalFilter, TemporalFilterPlan};
+use crate::operators::temporal_filter::TemporalFilterPlan;
+use crate::stream::op::OnRetraction;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::plan::StateBound;
+use crate::stream::plan::StreamPlan;
 
 /// Functions that are monotonic in their time argument, with that argument's index.
 const GROWING: &[(&str, usize)] = &[
@@ -83,29 +88,19 @@ fn either(builder: &mut Builder<'_>, stream: Stream, timed: &Expr, plain: Expr) 
 }
 
 /// Marks the state of nodes as bounded if temporal filters retract all their input.
-pub(crate) fn bound_downstream(builder: &mut Builder<'_>) {
-    /// Stateful operators that keep nothing of a retracted row.
-    const FORGETTING: &[&str] = &[
-        "Join",
-        "CrossJoin",
-        "NetChanges",
-        "GroupAggregate",
-        "Distinct",
-        "DistinctCount",
-        "TopN",
-        "Deduplicate",
-        "Materialize",
-        "TemporalFilter",
-    ];
-    for (at, node) in builder.graph.nodes.iter().enumerate() {
-        let inputs_drain = !node.inputs.is_empty() && node.inputs.iter().all(|input| builder.infos[input.from.0 as usize].drains);
-        let info = &mut builder.infos[at];
-        if inputs_drain && !info.has_ttl && (info.state.is_none() || FORGETTING.contains(&info.kind)) {
-            info.drains = true;
-            if matches!(info.bound, StateBound::Keys(_)) {
-                info.bound = StateBound::Watermark("a row is forgotten when it leaves the temporal filter".into());
-            }
+pub(crate) fn bound_downstream(plan: &mut StreamPlan) {
+    // For each node so far: whether its output shrinks to a fixed size as time passes without new input.
+    let mut drains: Vec<bool> = Vec::with_capacity(plan.nodes.len());
+    for node in &mut plan.nodes {
+        let forgets = match node.op.on_retraction() {
+            OnRetraction::Forwards | OnRetraction::Forgets => !node.has_ttl(),
+            OnRetraction::ForwardsUnchecked | OnRetraction::Keeps => false,
+        };
+        let is_drained = forgets && !node.inputs.is_empty() && node.inputs.iter().all(|input| drains[input.from.0 as usize]);
+        if is_drained && node.bound == StateBound::Keys {
+            node.set_retention(Retention::watermark("a row is forgotten when it leaves the temporal filter".into()));
         }
+        drains.push(is_drained || matches!(&node.op, StreamOp::TemporalFilter(filter) if filter.expires));
     }
 }
 
@@ -190,10 +185,10 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
     let plan = TemporalFilterPlan { input: rows.by.input.clone(), column: rows.by.keys[0], present, expires, passes_equal };
     let (kind, kept) =
         if expires { (ChangeKind::Retract, "rows that will leave") } else { (rows.stream.kind, "rows that will enter") };
-    let bound = StateBound::Watermark("a row is forgotten when the present has passed it".into());
-    let info = NodeInfo { drains: expires, ..NodeInfo::new("TemporalFilter").kind(kind).detail(text).state(kept, bound) };
+    let bound = Retention::watermark("a row is forgotten when the present has passed it".into());
+    let info = NodeInfo::default().changes(kind).detail(text).state(kept, bound);
     // Event time stays, as in a changelog: a change that comes after its window has closed is late.
     rows.stream.roles.iter_mut().filter(|role| **role != TimeRole::Event).for_each(|role| *role = TimeRole::None);
-    let stream = rows.extend(builder, info, &rows.by.input, None, move |node, _| TemporalFilter::new(&plan, node))?;
+    let stream = rows.extend(builder, info, &rows.by.input, None, StreamOp::TemporalFilter(plan))?;
     narrowed(builder, stream, Vec::new(), &schema)
 }

@@ -9,11 +9,13 @@ use super::builder::{Builder, with_types};
 use super::properties::{ChangeKind, Stream, TimeRole};
 use crate::compile::{self};
 use crate::error::Result;
-use crate::explain::NodeInfo;
 use crate::expr::column_at;
-use crate::operators::chain::{ChainOperator, FusedChain, Step};
-use crate::operators::{Operator, PORT_MAIN};
-use crate::runtime::graph::{Input, OperatorFactory, Role, Route};
+use crate::operators::PORT_MAIN;
+use crate::operators::chain::{FusedChain, Step};
+use crate::runtime::graph::Route;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
 
 impl Builder<'_> {
     pub(crate) fn union(&mut self, inputs: Vec<Stream>, schema: &DFSchemaRef) -> Result<Stream> {
@@ -43,18 +45,18 @@ impl Builder<'_> {
         let mut edges = Vec::new();
         for branch in branches {
             let from = self.relabelled(branch, &arrow)?;
-            edges.push(Input { from: from.node, port: from.port, route: Route::Local });
+            edges.push(Edge { from: from.node, port: from.port, route: Route::Local });
         }
         let shown = shown.unwrap_or_default();
-        let info = NodeInfo::new("Union").kind(kind).detail(format!("{} inputs", edges.len())).shown(&shown);
-        let node = self.add("Union", Role::Union, edges, arrow.clone(), info);
+        let info = NodeInfo::default().changes(kind).detail(format!("{} inputs", edges.len())).shown(&shown);
+        let node = self.add(StreamOp::Union, edges, arrow.clone(), info);
         let base = with_types(schema, &arrow).map_err(|e| self.refuse(&e))?;
         Ok(Stream { shown, ..Stream::behind(node, base, roles.unwrap_or_default(), kind, has_watermark) })
     }
 
     /// Gives a branch exactly this schema: it must not be NOT NULL where another branch is nullable.
     pub(crate) fn relabelled(&mut self, branch: Stream, schema: &SchemaRef) -> Result<Stream> {
-        if self.graph.nodes[branch.node.0 as usize].schema == *schema {
+        if self.plan[branch.node].schema == *schema {
             return Ok(branch);
         }
         let exprs = (0..schema.fields().len())
@@ -63,10 +65,10 @@ impl Builder<'_> {
             .map_err(|e| self.refuse(&e))?;
         let input: SchemaRef = Arc::new(branch.base.as_arrow().clone());
         let chain = FusedChain::new(&input, vec![Step::Project { exprs, schema: schema.clone() }], false);
-        let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(ChainOperator::new(chain.clone())) as Box<dyn Operator>));
-        let edge = Input { from: branch.node, port: branch.port, route: Route::Local };
-        let info = NodeInfo::new("Chain").kind(branch.kind).detail("the columns of the union").shown(&branch.shown);
-        let node = self.operator("Chain", factory, vec![edge], schema.clone(), info);
+
+        let edge = Edge { from: branch.node, port: branch.port, route: Route::Local };
+        let info = NodeInfo::default().changes(branch.kind).detail("the columns of the union").shown(&branch.shown);
+        let node = self.add(StreamOp::Chain { chain, is_behind_join: false }, vec![edge], schema.clone(), info);
         Ok(Stream { node, port: PORT_MAIN, ..branch })
     }
 }

@@ -9,12 +9,13 @@ use super::emission::Emission;
 use super::properties::{PendingWindow, Stream, TimeRole, WindowId};
 use crate::bind::window_call::WindowTvf;
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::plain_column;
 use crate::ids::NodeId;
-use crate::operators::Operator;
 use crate::operators::window::{WindowAssign, WindowKind, WindowTime};
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::runtime::graph::Route;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
 
 impl Builder<'_> {
     pub(crate) fn window(&mut self, node: &WindowTvf) -> Result<Stream> {
@@ -30,8 +31,10 @@ impl Builder<'_> {
             TimeRole::WindowTime(id) => id.is_processing,
             TimeRole::None | TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::Window(_) => {
                 let name = &node.time_name;
-                let is_joined =
-                    self.upstream(input.node, |_| true).iter().any(|at| matches!(self.infos[*at].kind, "Join" | "CrossJoin"));
+                let is_joined = self
+                    .plan
+                    .upstream(input.node, |_| true)
+                    .any(|node| matches!(node.op, StreamOp::Join(_) | StreamOp::CrossJoin(_)));
                 let hint = if role == TimeRole::None && is_joined {
                     "a regular join does not preserve event time; use an interval, window, temporal or lookup join".into()
                 } else if role == TimeRole::None {
@@ -89,9 +92,9 @@ pub(crate) fn assign(builder: &mut Builder<'_>, placed: &Stream, window: &Pendin
     let operator = WindowAssign::new(&input, time, window.spec).map_err(|e| e.at(builder.statement))?;
     let schema = operator.schema().clone();
     let spec = window.spec;
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(WindowAssign::new(&input, time, spec)?) as Box<dyn Operator>));
-    let info = NodeInfo::new("WindowAssign").kind(placed.kind).detail(spec.to_string()).time(window.shown[window.time].clone());
-    let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
-    let node = builder.operator("WindowAssign", factory, vec![edge], schema.clone(), info);
+
+    let info = NodeInfo::default().changes(placed.kind).detail(spec.to_string()).time(window.shown[window.time].clone());
+    let edge = Edge { from: placed.node, port: placed.port, route: Route::Local };
+    let node = builder.add(StreamOp::WindowAssign { input, time, spec }, vec![edge], schema.clone(), info);
     Ok((node, schema))
 }

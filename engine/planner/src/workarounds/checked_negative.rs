@@ -89,3 +89,12 @@ impl PhysicalExpr for CheckedNegative {
         write!(f, ")")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_wraps_the_negated_minimum() {
+        let sql = "SELECT -x FROM (VALUES (CAST(-128 AS TINYINT))) t(x)";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "-128");
+    }
+}

@@ -69,3 +69,12 @@ fn condition(expr: &Expr, schema: &DFSchema) -> Result<()> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_casts_a_number_to_a_condition() {
+        let sql = "SELECT CASE WHEN 1 THEN 'a' END";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "a");
+    }
+}

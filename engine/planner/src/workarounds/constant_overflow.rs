@@ -113,3 +113,12 @@ fn fits(value: i128, kind: &DataType) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_wraps_constants() {
+        let sql = "SELECT 9223372036854775807 + 1";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "-9223372036854775808");
+    }
+}

@@ -104,3 +104,12 @@ impl PhysicalExpr for DecimalRange {
         self.inner.fmt_sql(f)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn arrow_still_returns_39_digits() {
+        let sql = format!("SELECT x + x > x FROM (VALUES (CAST('{}' AS DECIMAL(38, 0)))) t(x)", "6".repeat(38));
+        assert_eq!(crate::workarounds::in_datafusion(&sql).expect("it runs"), "true");
+    }
+}

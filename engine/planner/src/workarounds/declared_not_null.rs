@@ -1,6 +1,5 @@
-//! NOT NULL columns. At a sink, a NULL there makes a bad row, under the row policy. At a source, the decoder refuses a row without a value
-//! in a NOT NULL column that is read. `IS NULL` must read the column, too; DataFusion would answer it from the declaration, so it is hidden
-//! from the simplification ([`ask`]) and put back after it ([`answer`]).
+//! DataFusion answers `IS NULL` of a NOT NULL column from the declaration. But a source only checks the columns that are read, so the
+//! test must read the column. [`hide`] hides it from the simplifier, and [`restore`] puts it back.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -14,14 +13,14 @@ use crate::expr;
 use crate::expr::kept_names::keep_names;
 
 /// Hides the operands of `IS NULL` and `IS NOT NULL` that can't be NULL by their declaration.
-pub(crate) fn ask(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn hide(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut error = None;
     let done = rewrite(plan, &mut |expr, inputs| {
         Ok(match expr {
             Expr::IsNull(inner) if !hides(&inner, inputs, &mut error) => Transformed::no(Expr::IsNull(inner)),
             Expr::IsNotNull(inner) if !hides(&inner, inputs, &mut error) => Transformed::no(Expr::IsNotNull(inner)),
-            Expr::IsNull(inner) => Transformed::yes(Expr::IsNull(Box::new(asked().call(vec![*inner])))),
-            Expr::IsNotNull(inner) => Transformed::yes(Expr::IsNotNull(Box::new(asked().call(vec![*inner])))),
+            Expr::IsNull(inner) => Transformed::yes(Expr::IsNull(Box::new(opaque().call(vec![*inner])))),
+            Expr::IsNotNull(inner) => Transformed::yes(Expr::IsNotNull(Box::new(opaque().call(vec![*inner])))),
             other => Transformed::no(other),
         })
     })?;
@@ -48,11 +47,11 @@ fn hides(inner: &Expr, inputs: &[DFSchemaRef], error: &mut Option<DataFusionErro
     }
 }
 
-/// Restores what [`ask`] has hidden.
-pub(crate) fn answer(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Restores what [`hide`] has hidden.
+pub(crate) fn restore(plan: LogicalPlan) -> Result<LogicalPlan> {
     rewrite(plan, &mut |expr, _| {
         Ok(match expr {
-            Expr::ScalarFunction(call) if call.func.inner().as_ref().is::<Asked>() => match call.args.into_iter().next() {
+            Expr::ScalarFunction(call) if call.func.inner().as_ref().is::<Opaque>() => match call.args.into_iter().next() {
                 Some(inner) => Transformed::yes(inner),
                 None => return Err(DataFusionError::Internal("missing argument".into())),
             },
@@ -73,17 +72,17 @@ fn rewrite(plan: LogicalPlan, change: &mut dyn FnMut(Expr, &[DFSchemaRef]) -> Re
     Ok(done.data)
 }
 
-fn asked() -> ScalarUDF {
-    ScalarUDF::from(Asked { signature: Signature::any(1, Volatility::Immutable) })
+fn opaque() -> ScalarUDF {
+    ScalarUDF::from(Opaque { signature: Signature::any(1, Volatility::Immutable) })
 }
 
 /// An identity function that hides its argument's nullability.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Asked {
+struct Opaque {
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Asked {
+impl ScalarUDFImpl for Opaque {
     fn name(&self) -> &str {
         "asked"
     }
@@ -93,10 +92,34 @@ impl ScalarUDFImpl for Asked {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        types.first().cloned().ok_or_else(|| DataFusionError::Internal("asked takes one argument".into()))
+        types.first().cloned().ok_or_else(|| DataFusionError::Internal("opaque takes one argument".into()))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        args.args.into_iter().next().ok_or_else(|| DataFusionError::Internal("asked takes one argument".into()))
+        args.args.into_iter().next().ok_or_else(|| DataFusionError::Internal("opaque takes one argument".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_answers_from_the_declaration() {
+        use arrow::datatypes::{DataType, Field, Schema};
+        use datafusion::logical_expr::{col, table_scan};
+        use datafusion::optimizer::{Optimizer, OptimizerContext};
+
+        let schema = Schema::new(vec![Field::new("x", DataType::Int32, false)]);
+        let plan = table_scan(Some("t"), &schema, None)
+            .and_then(|scan| scan.filter(col("x").is_not_null())?.build())
+            .expect("it is valid");
+        let is_tested = |plan| {
+            Optimizer::new()
+                .optimize(plan, &OptimizerContext::new(), |_, _| {})
+                .expect("it is valid")
+                .to_string()
+                .contains("IS NOT NULL")
+        };
+        assert!(!is_tested(plan.clone()));
+        assert!(is_tested(super::hide(plan).expect("it is valid")));
     }
 }

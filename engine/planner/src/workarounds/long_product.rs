@@ -26,3 +26,16 @@ impl ExprPlanner for LongProduct {
         Ok(PlannerResult::Original(expr))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_rejects_a_scale_above_38() {
+        let product = |scale: u8| {
+            crate::workarounds::in_datafusion(&format!(
+                "SELECT CAST(0 AS DECIMAL(38, {scale})) * CAST(0 AS DECIMAL(38, {scale}))"
+            ))
+        };
+        assert!(product(19).is_ok() && product(20).is_err());
+    }
+}

@@ -14,3 +14,20 @@ pub(crate) mod null_safe_keys;
 pub(crate) mod scalar_calls;
 pub(crate) mod set_operation_counts;
 pub(crate) mod unnest_keys;
+
+/// The rows that plain DataFusion returns, separated by `;`, with their values separated by `,`.
+#[cfg(test)]
+fn in_datafusion(sql: &str) -> datafusion::common::Result<String> {
+    use datafusion::prelude::{SessionConfig, SessionContext};
+
+    let config = SessionConfig::new().with_target_partitions(1).set_bool("datafusion.sql_parser.parse_float_as_decimal", true);
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    let mut rows = Vec::new();
+    for batch in runtime.block_on(async { SessionContext::new_with_config(config).sql(sql).await?.collect().await })? {
+        for row in 0..batch.num_rows() {
+            let values = batch.columns().iter().map(|column| arrow::util::display::array_value_to_string(column, row));
+            rows.push(values.collect::<Result<Vec<_>, _>>()?.join(","));
+        }
+    }
+    Ok(rows.join(";"))
+}

@@ -16,3 +16,12 @@ pub(crate) fn reads_value_of_in(node: &LogicalPlan) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_returns_false_for_null() {
+        let sql = "SELECT x FROM (VALUES (1)) t(x) WHERE (x IN (SELECT y FROM (VALUES (2), (NULL)) u(y))) IS NULL";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "");
+    }
+}

@@ -80,3 +80,12 @@ impl ScalarUDFImpl for UnsignedZeros {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_tells_nested_zeros_apart() {
+        let sql = "SELECT a = b FROM (VALUES ([CAST('-0.0' AS DOUBLE)], [CAST(0 AS DOUBLE)])) t(a, b)";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "false");
+    }
+}

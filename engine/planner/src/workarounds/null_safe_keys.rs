@@ -29,3 +29,12 @@ impl OptimizerRule for ExtractKeys {
         Ok(if is_null_safe { Transformed::no(plan) } else { done })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_matches_nulls_of_other_keys() {
+        let sql = "SELECT a FROM (VALUES (1, NULL), (2, 2)) t(a, c) JOIN (VALUES (1, NULL), (3, 3)) u(b, d) ON a IS NOT DISTINCT FROM b WHERE c = d";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "1");
+    }
+}

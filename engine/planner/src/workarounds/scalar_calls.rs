@@ -41,3 +41,12 @@ fn clause_of(call: &Function) -> Option<&'static str> {
     ];
     clauses.into_iter().find_map(|(stands, name)| stands.then_some(name))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_ignores_over_on_a_scalar_function() {
+        let sql = "SELECT upper('a') OVER ()";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "A");
+    }
+}

@@ -25,3 +25,12 @@ pub(crate) fn numbered(mut join: Join) -> Result<LogicalPlan> {
     join.on.push((number(&mut join.left, left, "__left_copy")?, number(&mut join.right, right, "__right_copy")?));
     project(LogicalPlan::Join(join).recompute_schema()?, columns)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_ignores_counts() {
+        let sql = "SELECT * FROM (VALUES (1), (1)) t EXCEPT ALL SELECT 1";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "");
+    }
+}

@@ -43,3 +43,12 @@ impl OptimizerRule for ForgetKeys {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn datafusion_still_drops_a_distinct_behind_unnest() {
+        let sql = "SELECT DISTINCT k, e FROM (SELECT k, unnest([7, 7]) AS e FROM (SELECT k FROM (VALUES (1)) t(k) GROUP BY k))";
+        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "1,7;1,7");
+    }
+}

@@ -52,7 +52,8 @@ pub(crate) fn analyze(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone
     bind::resolve_types(cut(plan, config, zone)?, config, zone)
 }
 
-fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
+/// Splits the deep expressions of a plan into steps.
+pub(crate) fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
     let done = plan.transform_up_with_subqueries(|node| {
         let mut has_deep = false;
         node.apply_expressions(|expr| {

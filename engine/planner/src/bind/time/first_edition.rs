@@ -55,10 +55,9 @@ impl TimeRules {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::job::PlanOptions;
-    use crate::job::plan_in;
     use crate::parse::types::UTC;
     use crate::parse::types::timestamp_ltz;
+    use crate::plan::Planner;
     use crate::settings::edition::Edition;
 
     #[test]
@@ -66,8 +65,7 @@ mod tests {
         let sql = "CREATE TABLE t (d DATE, at TIMESTAMP_LTZ(3)) WITH ('connector' = 'datagen');
             SELECT date_trunc('month', d) AS a, date_bin(INTERVAL '1' DAY, at) AS b, EXTRACT(SECOND FROM at) AS c FROM t;";
         let types = |edition: Edition| {
-            let options = PlanOptions { collect_results: true, ..PlanOptions::default() };
-            let schema = plan_in(edition, sql, &options).unwrap().results[0].schema.clone();
+            let schema = Planner::new().collect_results(true).edition(edition).plan(sql).unwrap().results[0].schema.clone();
             schema.fields().iter().map(|field| field.data_type().clone()).collect::<Vec<_>>()
         };
         let nanoseconds = |zone: Option<&str>| DataType::Timestamp(TimeUnit::Nanosecond, zone.map(Into::into));

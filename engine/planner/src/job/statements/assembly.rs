@@ -5,51 +5,65 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Destination, Output, Planner};
+use super::{Destination, Output, ScriptPlanner};
 use crate::bind::context::Leaf;
 use crate::bind::table;
 use crate::bind::time::TimeRules;
 use crate::connect::table_options;
 use crate::diagnostics::diagnose;
+use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Result, Span};
-use crate::explain::NodeInfo;
 use crate::job::results::QueryResult;
 use crate::operators::materialize::ViewHandle;
 use crate::optimize::shared_views::{SharedView, SharedViews};
 use crate::optimize::usage;
+use crate::settings::version::PlanRule;
+use crate::settings::version::PlanVersion;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
 use crate::stream::io::source::Tables;
-use crate::stream::properties::StateBound;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::StateBound;
+use crate::stream::plan::StreamPlan;
 use crate::stream::temporal_filter;
 
 #[derive(Default)]
 pub(crate) struct Assembled {
+    pub plan: StreamPlan,
     pub graph: crate::runtime::graph::Graph,
-    pub infos: Vec<NodeInfo>,
+    /// The plans of all queries, if views were cut out of them.
+    pub with_shared_views: Vec<LogicalPlan>,
     pub views: BTreeMap<String, ViewHandle>,
     pub results: Vec<QueryResult>,
     /// Bare queries so far.
     pub queries: usize,
 }
 
-impl Planner<'_> {
-    /// Builds the graph. A statement that is refused for lack of a window or a bound is planned again with derived bounds.
-    pub(crate) fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
+impl ScriptPlanner<'_> {
+    /// Builds the stream plan and the graph with the rules of `version`.
+    pub(crate) fn assemble_in(
+        &self,
+        version: PlanVersion,
+        outputs: &[Output],
+        whole: Span,
+    ) -> Result<Assembled, Vec<Diagnostic>> {
         let with_shared = self.with_shared_views(outputs);
-        let mut refused = HashSet::new();
+        let mut rejected = HashSet::new();
         let mut fewest: Option<Vec<Diagnostic>> = None;
-        // One refusal can hide another, such as that of a refused stream's reader.
         loop {
-            // If any view can only run inlined in its readers, no view is shared.
-            let shared = with_shared.as_ref().and_then(|outputs| self.assemble(outputs, whole, &mut refused.clone()).ok());
-            let refused_before = refused.len();
-            let errors = match shared.map_or_else(|| self.assemble(outputs, whole, &mut refused), Ok) {
+            // Sharing changes no result. If any view can only run inlined in its readers, no view is shared.
+            let shared = with_shared.as_ref().and_then(|outputs| {
+                let done = self.assemble(version, outputs, whole, &mut rejected.clone()).ok()?;
+                Some(Assembled { with_shared_views: outputs.iter().map(|output| output.plan.clone()).collect(), ..done })
+            });
+            let rejected_before = rejected.len();
+            let errors = match shared.map_or_else(|| self.assemble(version, outputs, whole, &mut rejected), Ok) {
                 Ok(done) => return Ok(done),
                 Err(errors) => fewest.filter(|fewest| fewest.len() <= errors.len()).unwrap_or(errors),
             };
-            if refused.len() == refused_before {
+            // Version 1 plans a statement that lacks a window or a bound again, with implied bounds. One error can hide another.
+            if version.has(PlanRule::ImpliedBounds) || rejected.len() == rejected_before {
                 return Err(errors);
             }
             fewest = Some(errors);
@@ -70,10 +84,12 @@ impl Planner<'_> {
         for output in outputs {
             let (mut output, mut first) = (output.clone(), Vec::new());
             if shares(&output) {
-                output.plan = self.optimize(views.cut_out(output.analyzed.clone(), &mut first).ok()?, false, output.span).ok()?;
+                output.plan = self
+                    .optimize(views.cut_out(output.analyzed.clone(), &mut first).ok()?, false, output.span, &Trace::default())
+                    .ok()?;
             }
             for SharedView { name, analyzed, span } in first {
-                let plan = self.optimize(analyzed.clone(), false, span).ok()?;
+                let plan = self.optimize(analyzed.clone(), false, span, &Trace::default()).ok()?;
                 let destination = Destination::Shared { name, is_materialized: false };
                 all.push(Output { plan, analyzed, destination, span, ..output.clone() });
             }
@@ -82,9 +98,15 @@ impl Planner<'_> {
         Some(all)
     }
 
-    /// Derives bounds for the statements in `refused`, and adds to it those that lack a window or a bound.
-    fn assemble(&self, outputs: &[Output], whole: Span, refused: &mut HashSet<Span>) -> Result<Assembled, Vec<Diagnostic>> {
-        let deriving = with_inputs(outputs, refused).map_err(|e| vec![diagnose(&e, whole)])?;
+    /// Marks the statements in `rejected` as retries, and adds to it those that lack a window or a bound.
+    fn assemble(
+        &self,
+        version: PlanVersion,
+        outputs: &[Output],
+        whole: Span,
+        rejected: &mut HashSet<Span>,
+    ) -> Result<Assembled, Vec<Diagnostic>> {
+        let retries = with_inputs(outputs, rejected).map_err(|e| vec![diagnose(&e, whole)])?;
         let mut usages = BTreeMap::new();
         for output in outputs {
             usage::collect(&output.plan, &mut usages).map_err(|e| vec![diagnose(&e, output.span)])?;
@@ -97,7 +119,9 @@ impl Planner<'_> {
             }
         }
         let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
-        let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1));
+        let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1), &self.rules_met);
+        builder.version = version;
+        builder.wrap_source = self.options.wrap_source.as_deref();
         builder.program = self.program;
         builder.consistency = self.settings.consistency;
         builder.allowed_future_us = self.settings.max_future_us;
@@ -110,11 +134,11 @@ impl Planner<'_> {
         let mut sinks: HashMap<String, Target> = HashMap::new();
         for output in outputs {
             builder.statement = output.span;
-            builder.derives_bounds = deriving.contains(&output.span);
+            builder.is_retry = retries.contains(&output.span);
             builder.times = TimeRules { zone: output.zone };
             if let Err(error) = self.output(&mut builder, output, &mut done, &mut sinks) {
                 if matches!(error.code, Code::UnboundedState | Code::SinkKind | Code::EmitNotPossible | Code::NoTimeAttribute) {
-                    refused.insert(output.span);
+                    rejected.insert(output.span);
                 }
                 let place = error.span.unwrap_or(output.span);
                 errors.push(error.at(place));
@@ -125,17 +149,18 @@ impl Planner<'_> {
         {
             errors.push(error);
         }
-        temporal_filter::bound_downstream(&mut builder);
+        temporal_filter::bound_downstream(&mut builder.plan);
         if self.settings.require_bound {
-            for info in &builder.infos {
-                if let StateBound::Keys(how) = &info.bound {
-                    refused.extend(info.statement);
-                    errors.push(
-                        Diagnostic::new(Code::UnboundedState, format!("the state of {} is unbounded: {how}", info.name))
-                            .at(info.statement.unwrap_or(whole))
-                            .hint(format!("{}, or SET 'state.require_bound' = 'false'", how_to_bound(info.kind))),
-                    );
-                }
+            for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys) {
+                rejected.extend(node.text.statement);
+                errors.push(
+                    Diagnostic::new(
+                        Code::UnboundedState,
+                        format!("the state of {} is unbounded: {}", node.name, node.text.retention),
+                    )
+                    .at(node.text.statement.unwrap_or(whole))
+                    .hint(format!("{}, or SET 'state.require_bound' = 'false'", how_to_bound(&node.op))),
+                );
             }
         }
         // Every option must have been consumed by now, even for unused tables.
@@ -148,15 +173,15 @@ impl Planner<'_> {
                 // The table was never planned, but options that are invalid for its kind are still rejected.
                 let mut unknown = table_options::unknown_options(&planned.def.options);
                 // Prefer the connector's own error for an option.
-                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|told| told.span == one.span));
+                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|other| other.span == one.span));
                 errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
             }
         }
         if !errors.is_empty() {
             return Err(errors);
         }
-        done.graph = builder.graph;
-        done.infos = builder.infos;
+        done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
+        done.plan = builder.plan;
         Ok(done)
     }
 
@@ -184,13 +209,17 @@ fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::co
     Ok(all)
 }
 
-fn how_to_bound(operator: &str) -> &'static str {
+fn how_to_bound(operator: &StreamOp) -> &'static str {
     match operator {
-        "Join" | "CrossJoin" => {
+        StreamOp::Join(_) | StreamOp::CrossJoin(_) => {
             "join on the window_end of both sides or on b.ts BETWEEN a.ts AND a.ts + INTERVAL …, set a state TTL"
         }
-        "GroupAggregate" | "Distinct" | "DistinctCount" => "add window_end to GROUP BY, set a state TTL",
-        "TopN" | "Deduplicate" | "FirstRows" => "add window_end to PARTITION BY, set a state TTL",
+        StreamOp::GroupAggregate(_) | StreamOp::Distinct(_) | StreamOp::DistinctCount { .. } => {
+            "add window_end to GROUP BY, set a state TTL"
+        }
+        StreamOp::TopN(_) | StreamOp::Deduplicate(_) | StreamOp::FirstRows { .. } => {
+            "add window_end to PARTITION BY, set a state TTL"
+        }
         _ => "bound it with a window, an interval or a state TTL",
     }
 }

@@ -4,14 +4,18 @@ pub(crate) mod assembly;
 pub(crate) mod outputs;
 pub(crate) mod queries;
 pub(crate) mod relations;
+pub(crate) mod versions;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::logical_expr::LogicalPlan;
 
 use self::assembly::Assembled;
-use super::{JobPlan, JobTable, PlanOptions};
+use self::versions::Versioned;
+use super::{JobPlan, JobTable};
 use crate::bind::context::{Leaf, LeafKind, Relation, Session};
 use crate::bind::table::{self, PlannedTable};
 use crate::bind::table_check::check_clauses;
@@ -20,13 +24,15 @@ use crate::catalog::Catalog;
 use crate::connect::{Connectors, Options, Secrets};
 use crate::diagnostics::diagnose;
 use crate::diagnostics::flink_notes::FlinkNotes;
+use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::explain::analyze::Analysis;
-use crate::explain::{ExplainFormat, render};
+use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
 use crate::settings::edition::Edition;
+use crate::settings::version::{self, PlanRule, PlanVersion};
 use crate::settings::{LengthPolicy, Settings};
 use crate::stream::program::Program;
 use crate::time::Zone;
@@ -65,10 +71,15 @@ struct PlannedQuery {
     analyzed: LogicalPlan,
 }
 
-struct Planner<'o> {
+struct ScriptPlanner<'o> {
     /// The job's text, as the user wrote it.
     text: &'o str,
-    options: &'o PlanOptions,
+    options: &'o super::planner::Planner,
+    trace: &'o Trace,
+    /// The value of `plan.version`.
+    version_setting: Option<PlanVersion>,
+    /// The versioned rules that had a chance to apply since this was last emptied.
+    rules_met: RefCell<BTreeSet<PlanRule>>,
     program: Option<&'o dyn Program>,
     session: Session,
     catalog: Catalog,
@@ -89,11 +100,11 @@ struct Planner<'o> {
 
 pub(crate) fn plan(
     text: &str,
-    options: &PlanOptions,
-    edition: Edition,
+    options: &super::planner::Planner,
     program: Option<&dyn Program>,
-    connectors: &Connectors,
+    trace: &Trace,
 ) -> Result<JobPlan, Diagnostics> {
+    let (edition, connectors) = (options.edition, &options.connectors);
     let mut parsed = normalize::parse_nested(text, &options.variables);
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
@@ -111,9 +122,12 @@ pub(crate) fn plan(
     let whole = Span { start: 0, end: text.len() };
     let mut session = Session::new(edition).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
-    let mut planner = Planner {
+    let mut planner = ScriptPlanner {
         text,
         options,
+        trace,
+        version_setting: configured_version(options),
+        rules_met: RefCell::default(),
         program,
         session,
         catalog: Catalog::default(),
@@ -162,12 +176,14 @@ fn defined_name(kind: &StatementKind) -> Option<String> {
     Some(names::last(name))
 }
 
-impl Planner<'_> {
+impl ScriptPlanner<'_> {
     /// Records an error, unless it is a consequence of an earlier one.
     fn reject(&mut self, error: Diagnostic) {
-        let message = error.message.to_lowercase().replace('\'', "`");
-        let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction)
-            && self.broken.iter().any(|name| message.contains(&format!("`{}`", name.to_lowercase())));
+        let mentions_broken_name = || {
+            let sql = error.span.and_then(|span| self.text.get(span.start..span.end)).unwrap_or_default();
+            self.broken.iter().any(|name| mentions(sql, name))
+        };
+        let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction) && mentions_broken_name();
         if !follows {
             self.errors.push(error);
         }
@@ -176,7 +192,7 @@ impl Planner<'_> {
     fn statement(&mut self, statement: &Statement) -> Result<()> {
         match &statement.kind {
             StatementKind::CreateTable(create) => {
-                self.make_way(&create.name, create.or_replace)?;
+                self.prepare_replace(&create.name, create.or_replace)?;
                 let Some(def) = self.catalog.create_table(create)? else { return Ok(()) };
                 if self.settings.lengths != LengthPolicy::Ignore
                     && let Some(column) = def.columns.iter().find(|column| column.has_length_inside)
@@ -244,6 +260,9 @@ impl Planner<'_> {
             }
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                if set.key.eq_ignore_ascii_case(version::SETTING) {
+                    self.version_setting = PlanVersion::parse(&set.value);
+                }
                 self.session.set_zone(self.settings.zone);
                 Ok(())
             }
@@ -292,6 +311,7 @@ impl Planner<'_> {
         match key {
             None => {
                 self.settings = fresh;
+                self.version_setting = configured_version(self.options);
                 self.session.set_zone(self.settings.zone);
             }
             Some(set) => {
@@ -343,17 +363,19 @@ impl Planner<'_> {
             let mut all: Vec<Output> =
                 self.outputs.iter().filter(|o| matches!(o.destination, Destination::Shared { .. })).cloned().collect();
             all.extend(outputs);
-            match self.assemble_shared(&all, whole) {
-                Ok(Assembled { graph, infos, .. }) if runs => {
+            match self.assemble_versioned(&all, whole) {
+                Ok(Versioned { done: Assembled { graph, plan, .. }, withheld, .. }) if runs => {
                     let (duration, secrets) = (self.settings.explain_duration, self.options.secrets.clone());
-                    analyses.push(Analysis { graph, infos, format, duration, secrets });
+                    analyses.push(Analysis { graph, plan, withheld, format, duration, secrets });
                 }
-                Ok(done) => self.texts.push(render(&done.graph, &done.infos, format)),
+                Ok(Versioned { done, withheld, .. }) => {
+                    self.texts.push(Explanation { plan: &done.plan, withheld: &withheld, measured: &[] }.render(format))
+                }
                 Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
             }
         }
         let outputs = std::mem::take(&mut self.outputs);
-        let done = match self.assemble_shared(&outputs, whole) {
+        let done = match self.assemble_versioned(&outputs, whole) {
             Ok(done) => Some(done),
             Err(errors) => {
                 errors.into_iter().for_each(|error| self.reject(error));
@@ -367,17 +389,32 @@ impl Planner<'_> {
             );
         }
         match done {
-            Some(done) if self.errors.is_empty() => Ok(JobPlan {
-                graph: done.graph,
-                settings: self.settings,
-                views: done.views,
-                results: done.results,
-                texts: self.texts,
-                analyses,
-                notes: if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() },
-                infos: done.infos,
-                tables: ordered_tables(self.tables),
-            }),
+            Some(Versioned { done, version, withheld, first, warnings }) if self.errors.is_empty() => {
+                for plan in &done.with_shared_views {
+                    self.trace.step("share_views", plan.display_indent());
+                }
+                self.trace.step("stream", structure::render(&done.plan));
+                let mut notes = if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() };
+                notes.extend(warnings);
+                notes.extend(done.graph.link_sources());
+                Ok(JobPlan {
+                    graph: done.graph,
+                    settings: self.settings,
+                    views: done.views,
+                    results: done.results,
+                    texts: self.texts,
+                    analyses,
+                    notes,
+                    tables: ordered_tables(self.tables),
+                    stream: done.plan,
+                    first_version: first,
+                    edition: self.options.edition,
+                    version,
+                    is_version_set: self.version_setting.is_some(),
+                    withheld,
+                    definition: self.options.definition(self.options.edition, version, self.text),
+                })
+            }
             _ => {
                 let mut errors = self.errors;
                 if errors.is_empty() {
@@ -403,4 +440,20 @@ fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
         primary_key: def.primary_key,
     };
     tables.into_iter().map(job_table).collect()
+}
+
+/// The value of `plan.version` outside the SQL.
+fn configured_version(options: &super::planner::Planner) -> Option<PlanVersion> {
+    options
+        .config
+        .iter()
+        .rfind(|(key, _)| key.eq_ignore_ascii_case(version::SETTING))
+        .and_then(|(_, value)| PlanVersion::parse(value))
+}
+
+/// Whether `name` occurs in `sql` as a whole word, in any letter case.
+fn mentions(sql: &str, name: &str) -> bool {
+    let (sql, name) = (sql.to_lowercase(), name.to_lowercase());
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    sql.match_indices(&name).any(|(at, _)| !sql[..at].ends_with(is_word) && !sql[at + name.len()..].starts_with(is_word))
 }

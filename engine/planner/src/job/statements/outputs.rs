@@ -7,27 +7,30 @@ use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 
 use super::assembly::Assembled;
-use super::{Destination, Output, Planner};
+use super::{Destination, Output, ScriptPlanner};
 use crate::bind::{session_call, table, window_call};
 use crate::connect::memory::MemoryOutput;
 use crate::connect::{Connector, Options, SinkRef, TableSpec, connector, table_options};
 use crate::error::{Code, Diagnostic, Result, Span};
-use crate::explain::NodeInfo;
 use crate::job::results::{QueryResult, ResultOrder};
-use crate::operators::Operator;
-use crate::operators::aggregate::TableIds;
-use crate::operators::materialize::{Materialize, ViewHandle};
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::operators::materialize::ViewHandle;
+use crate::runtime::graph::Route;
 use crate::settings::OnError;
 use crate::stream::builder::Builder;
 use crate::stream::emission::{self, Emission};
 use crate::stream::io::sink::{self, Target};
+use crate::stream::op::SinkOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::NotCompared;
+use crate::stream::plan::Retention;
 use crate::stream::program::Program;
-use crate::stream::properties::{self, ChangeKind, StateBound};
+use crate::stream::properties::{self, ChangeKind};
 use crate::stream::rank::{self, sort};
 use crate::stream::{expiry, known_rows, late_rows};
 
-impl Planner<'_> {
+impl ScriptPlanner<'_> {
     pub(crate) fn output(
         &self,
         builder: &mut Builder<'_>,
@@ -43,12 +46,21 @@ impl Planner<'_> {
         };
         expiry::check_hints(builder, &output.plan)?;
         expiry::check_subqueries(builder, &output.plan)?;
-        let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
+        let windowed = builder
+            .plan
+            .nodes
+            .iter()
+            .any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate(_)));
         let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
-        let last = builder.infos[stream.node.0 as usize].kind;
+        let last = &builder.plan[stream.node].op;
         // An interval join only emits final rows.
-        let is_final_join = last == "WindowJoin" || (last == "IntervalJoin" && emission.lateness_us == 0);
-        if needs_window && !is_final_join && !reaches_window(&output.plan) && !rank::heeds(&output.plan, &stream, &emission) {
+        let is_final_join =
+            matches!(last, StreamOp::WindowJoin(_)) || (matches!(last, StreamOp::IntervalJoin(_)) && emission.lateness_us == 0);
+        if needs_window
+            && !is_final_join
+            && !reaches_window(&output.plan)
+            && !rank::implements_emit(&output.plan, &stream, &emission)
+        {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
                 "this EMIT clause requires a window aggregation, but the query has none",
@@ -98,8 +110,7 @@ impl Planner<'_> {
                     connector: connector.to_owned(),
                 };
                 let node = sink::write(builder, stream, &target, &emission, output.span)?;
-                if let (Some(result), crate::runtime::graph::Role::Sink(spec)) =
-                    (done.results.last_mut(), &builder.graph.nodes[node.0 as usize].role)
+                if let (Some(result), StreamOp::Sink(SinkOp { spec, .. })) = (done.results.last_mut(), &builder.plan[node].op)
                     && spec.mode == crate::connect::ChangelogMode::Upsert
                 {
                     result.upsert_key = Some(spec.key.clone());
@@ -115,19 +126,15 @@ impl Planner<'_> {
                     let handle = ViewHandle::new(name.clone(), schema.clone());
                     handle.start(builder.cores);
                     done.views.insert(name.clone(), handle.clone());
-                    let node = crate::ids::NodeId(builder.graph.nodes.len() as u32);
-                    let factory: OperatorFactory = Arc::new(move |core| {
-                        let state = TableIds::of(node, core).next();
-                        Ok(Box::new(Materialize::new(&handle, core, &[], state)?) as Box<dyn Operator>)
-                    });
+
                     let bound = if placed.kind == ChangeKind::Append { "every row" } else { "the query's current rows" };
-                    let info = NodeInfo::new("Materialize")
-                        .kind(placed.kind)
+                    let info = NodeInfo::default()
+                        .changes(placed.kind)
                         .detail(format!("view {name}"))
                         .shown(&placed.shown)
-                        .state("the view's rows", StateBound::Keys(bound.into()));
-                    let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
-                    builder.operator("Materialize", factory, vec![edge], schema, info);
+                        .state("the view's rows", Retention::keys(bound.into()));
+                    let edge = Edge { from: placed.node, port: placed.port, route: Route::Local };
+                    builder.add(StreamOp::Materialize(NotCompared(handle)), vec![edge], schema, info);
                 }
             }
         }
@@ -137,7 +144,7 @@ impl Planner<'_> {
     /// Adds the nodes that follow all statements: the paths for rejected rows, and for the late rows of earlier steps.
     pub(crate) fn side_outputs(&self, builder: &mut Builder<'_>, sinks: &mut HashMap<String, Target>, whole: Span) -> Result<()> {
         self.dead_letters(builder, sinks, 0, whole)?;
-        let first = builder.graph.nodes.len();
+        let first = builder.plan.nodes.len();
         late_rows::finish(builder, sinks)?;
         self.dead_letters(builder, sinks, first, whole)
     }
@@ -152,15 +159,15 @@ impl Planner<'_> {
     ) -> Result<()> {
         let mut by_sink: BTreeMap<String, Vec<crate::ids::NodeId>> = BTreeMap::new();
         for node in builder.rejecting_nodes().into_iter().filter(|node| node.0 as usize >= first) {
-            let spec = &builder.graph.nodes[node.0 as usize];
-            let table = builder.judged_as.get(&node).unwrap_or(&spec.name);
+            let spec = &builder.plan[node];
+            let table = builder.policy_tables.get(&node).unwrap_or(&spec.name);
             let own = self.tables.get(table).and_then(|t| t.on_error.clone());
             if let OnError::DeadLetter(sink) = own.unwrap_or_else(|| self.settings.on_error.clone()) {
                 by_sink.entry(sink).or_default().push(node);
             }
         }
         // Dead letters of sinks come last, to stay compatible with checkpoints that lack them.
-        for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error, first)) {
+        for (name, nodes) in by_sink.into_iter().chain(sink::assign_policies(builder, sinks, &self.settings.on_error, first)) {
             let found =
                 self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
             let Some(found) = found.cloned() else {

@@ -6,42 +6,49 @@ use datafusion::logical_expr::planner::ContextProvider;
 use datafusion::sql::planner::SqlToRel;
 use sqlparser::ast::Query;
 
-use super::{Destination, Output, PlannedQuery, Planner};
+use super::{Destination, Output, PlannedQuery, ScriptPlanner};
 use crate::bind::field_names::name_fields;
-use crate::bind::large::stepwise::analyze;
 use crate::bind::large::{deep_syntax, wide_select};
 use crate::bind::letter_case::{as_written, with_spelling};
 use crate::bind::views::{self, View};
 use crate::bind::{constants, star_names};
+use crate::diagnostics::trace::Trace;
 use crate::diagnostics::{diagnose, has_place, locate};
 use crate::error::{Code, Diagnostic, Result, Span};
-use crate::optimize::rules::optimize;
+use crate::optimize::passes::{self, Phase};
 use crate::parse::ast::{Insert, StreamQuery};
 use crate::parse::{names, tokens};
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
 use crate::workarounds::{conditions, scalar_calls};
 
-impl Planner<'_> {
+impl ScriptPlanner<'_> {
+    fn passes<'a>(&'a self, keeps_columns: bool, trace: &'a Trace) -> passes::Context<'a> {
+        passes::Context {
+            target: passes::Target::Job { keeps_columns },
+            config: self.session.options(),
+            zone: self.session.zone(),
+            trace,
+        }
+    }
+
     /// Expands the views in an analyzed query and optimizes it. `span` is the statement's span.
-    pub(crate) fn optimize(&self, analyzed: LogicalPlan, keeps_columns: bool, span: Span) -> Result<LogicalPlan> {
-        let (config, zone) = (self.session.options(), self.session.zone());
-        let whole = |plan| optimize(views::expanded(plan, config, zone)?, config, keeps_columns);
+    pub(crate) fn optimize(&self, analyzed: LogicalPlan, keeps_columns: bool, span: Span, trace: &Trace) -> Result<LogicalPlan> {
         let mut read = Vec::new();
         views::read_by(&analyzed, |view| read.extend(self.views.iter().find(|one| std::ptr::eq(one.as_ref(), view)).cloned()));
-        match whole(analyzed) {
+        match self.passes(keeps_columns, trace).run(Phase::Optimization, analyzed) {
             Ok(plan) => {
                 read.iter().for_each(|view| view.prove());
                 Ok(plan)
             }
             // An error in a view is reported at its definition.
             Err(error) => {
-                let told = diagnose(&error, span);
+                let diagnostic = diagnose(&error, span);
                 // The size limit applies to the whole query, not to one view.
-                if told.code == Code::QueryTooLarge {
-                    return Err(told);
+                if diagnostic.code == Code::QueryTooLarge {
+                    return Err(diagnostic);
                 }
-                Err(read.iter().find_map(|view| self.view_error(view)).unwrap_or(told))
+                Err(read.iter().find_map(|view| self.view_error(view)).unwrap_or(diagnostic))
             }
         }
     }
@@ -50,7 +57,10 @@ impl Planner<'_> {
     pub(crate) fn view_error(&self, view: &View) -> Option<Diagnostic> {
         let config = self.session.options();
         let alone = |view: &View| {
-            let done = view.expanded(config, view.zone).and_then(|(plan, _)| optimize(plan.as_ref().clone(), config, false));
+            let untraced = Trace::default();
+            let passes = passes::Context { zone: view.zone, ..self.passes(false, &untraced) };
+            let done =
+                view.expanded(config, view.zone).and_then(|(plan, _)| passes.run(Phase::Optimization, plan.as_ref().clone()));
             match done {
                 Ok(_) => {
                     view.prove();
@@ -80,7 +90,10 @@ impl Planner<'_> {
                 SqlToRel::new(&self.session).sql_statement_to_plan(sqlparser::ast::Statement::Query(Box::new(ast)))
             })
         };
-        let attempt = |ast: &Query| -> Result<PlannedQuery, DataFusionError> {
+        self.trace.step("normalize", &ast);
+        let start = self.trace.position();
+        let attempt = |ast: &Query, trace: &Trace| -> Result<PlannedQuery, DataFusionError> {
+            trace.rewind(start);
             let mut marked = ast.clone();
             let plan = if deep_syntax::mark(&mut marked) {
                 written(marked).and_then(deep_syntax::whole).or_else(|_| written(ast.clone()))?
@@ -88,21 +101,25 @@ impl Planner<'_> {
                 written(marked)?
             };
             conditions::check(&plan)?;
-            let analyzed = analyze(plan.clone(), self.session.options(), self.session.zone())?;
+            trace.step("bind", plan.display_indent());
+            let analyzed = self.passes(false, trace).run(Phase::Analysis, plan.clone())?;
             constants::check(&analyzed, ast)?;
             self.flink_notes.look(&plan, ast);
             Ok(PlannedQuery { plan, analyzed })
         };
-        with_spelling(&mut ast, attempt).map_err(|error| {
-            let found =
-                if has_place(&error) { None } else { locate::find(&ast, self.text, &error, |ast| attempt(ast).map(|_| ())) };
+        with_spelling(&mut ast, |ast| attempt(ast, self.trace)).map_err(|error| {
+            let found = if has_place(&error) {
+                None
+            } else {
+                locate::find(&ast, self.text, &error, |ast| attempt(ast, &Trace::default()).map(|_| ()))
+            };
             as_written(diagnose(&error, found.unwrap_or(span)), self.text)
         })
     }
 
     pub(crate) fn query(&self, query: &StreamQuery, destination: Destination) -> Result<Output> {
         let planned = self.plan_query(&query.query, query.span)?;
-        let plan = self.optimize(planned.analyzed.clone(), query.emit.late_data_to.is_some(), query.span)?;
+        let plan = self.optimize(planned.analyzed.clone(), query.emit.late_data_to.is_some(), query.span, self.trace)?;
         Emission::from_clause(&query.emit)?;
         Ok(Output {
             plan,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Destination, Output, Planner};
+use super::{Destination, Output, ScriptPlanner};
 use crate::bind::context::{Leaf, LeafKind, Relation};
 use crate::bind::field_names::name_expressions;
 use crate::bind::views::View;
@@ -17,7 +17,7 @@ use crate::parse::ast::{CreateSink, CreateView, ViewKind};
 use crate::parse::{names, tokens};
 use crate::stream::emission::Emission;
 
-impl Planner<'_> {
+impl ScriptPlanner<'_> {
     pub(crate) fn create_sink(&mut self, create: &CreateSink, span: Span) -> Result<()> {
         let name = names::last(&create.name);
         let output = self.query(&create.query, Destination::OwnColumns { name: name.clone() })?;
@@ -43,7 +43,7 @@ impl Planner<'_> {
     }
 
     pub(crate) fn create_view(&mut self, create: &CreateView, span: Span) -> Result<()> {
-        self.make_way(&create.name, create.or_replace)?;
+        self.prepare_replace(&create.name, create.or_replace)?;
         let mut query = create.query.query.clone();
         name_expressions(&mut query);
         let planned = self.plan_query(&query, create.query.span)?;
@@ -60,7 +60,7 @@ impl Planner<'_> {
                 self.views.push(view);
             }
             ViewKind::Stream | ViewKind::Materialized => {
-                let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span)?;
+                let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span, self.trace)?;
                 Emission::from_clause(&create.query.emit)?;
                 let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema };
                 self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
@@ -74,7 +74,7 @@ impl Planner<'_> {
     }
 
     /// Called before a definition with OR REPLACE: the old relation must not be in use, and isn't run.
-    pub(crate) fn make_way(&mut self, name: &sqlparser::ast::ObjectName, or_replace: bool) -> Result<()> {
+    pub(crate) fn prepare_replace(&mut self, name: &sqlparser::ast::ObjectName, or_replace: bool) -> Result<()> {
         if !or_replace {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Our optimizer rules for joins, in addition to DataFusion's.
+//! Rewrites subqueries, LATERAL and set operations as joins.
 
 pub(crate) mod batch;
 pub(crate) mod decorrelate;
@@ -15,7 +15,7 @@ use self::decorrelate::{Fresh, correlation, outer_columns, unsupported};
 use super::set_operation;
 
 /// Turns subqueries into joins, and INTERSECT and EXCEPT into nodes of their own. Runs before any other rule.
-pub(crate) fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn to_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
     let fresh = Fresh::default();
     let done = plan.transform_up_with_subqueries(|node| match node {
         // So far, only set operations have become such joins.

@@ -8,17 +8,20 @@ use datafusion::logical_expr::Expr;
 
 use super::{Calls, keys_bound, with_names};
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::plain_column;
 use crate::ids::NodeId;
-use crate::operators::aggregate::{GroupAggregate, GroupPlan};
-use crate::operators::{Operator, PORT_MAIN};
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::operators::PORT_MAIN;
+use crate::operators::aggregate::GroupPlan;
+use crate::runtime::graph::Route;
 use crate::settings::AggregatePhases;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::emission::{Emission, EmissionMode};
 use crate::stream::expiry::{self, Kept};
 use crate::stream::known_rows;
+use crate::stream::op::GroupOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::sql_text::spell;
 
@@ -56,8 +59,8 @@ pub(crate) fn aggregate(
     let changes = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let output = plan.output_schema();
     let route = if keys.is_empty() { Route::Single } else { Route::Hash((0..keys.len()).collect()) };
-    let label = if descriptions.is_empty() { "Distinct" } else { "GroupAggregate" };
-    let mut info = NodeInfo::new(label).kind(changes).keys(key_names.clone()).state(
+
+    let mut info = NodeInfo::default().changes(changes).keys(key_names.clone()).state(
         if descriptions.is_empty() { "the keys seen".to_owned() } else { "a group's accumulators".to_owned() },
         keys_bound(&key_names, is_of_fixed_size),
     );
@@ -76,13 +79,8 @@ pub(crate) fn aggregate(
     let node = if may_split && splits(builder, &plan, keys)? {
         two_phases(builder, &placed, &plan, &output, info, &key_names, totals)?
     } else {
-        let node = NodeId(builder.graph.nodes.len() as u32);
-        let factory: OperatorFactory =
-            Arc::new(
-                move |core| Ok(Box::new(GroupAggregate::new(&plan, node, core)?.with_totals(&totals)?) as Box<dyn Operator>),
-            );
-        let edge = Input { from: placed.node, port: placed.port, route };
-        builder.operator(label, factory, vec![edge], output.clone(), info)
+        let edge = Edge { from: placed.node, port: placed.port, route };
+        builder.add(group_op(plan, totals, false), vec![edge], output.clone(), info)
     };
     expiry::apply(builder, &expiring, kept)?;
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
@@ -122,37 +120,32 @@ fn two_phases(
     totals: Vec<u64>,
 ) -> Result<NodeId> {
     let partial = plan.partial_schema()?;
-    let mut edges = Vec::new();
-    for phase in plan.first_phases()? {
-        let mut from = Input { from: placed.node, port: placed.port, route: phase.route };
-        if let Some((kind, make)) = phase.before {
-            let node = NodeId(builder.graph.nodes.len() as u32);
-            let factory: OperatorFactory = Arc::new(move |core| make(node, core));
-            let info = NodeInfo::new(kind)
-                .kind(ChangeKind::Append)
-                .detail("passes values on that are new to this core")
-                .shown(&placed.shown);
-            let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
-            let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
-            (from.from, from.port) = (builder.operator(kind, factory, vec![edge], schema, info), PORT_MAIN);
+    let input = |route| Edge { from: placed.node, port: placed.port, route };
+    let first_phase = || NodeInfo::default().changes(info.changes).detail("first phase").shown(key_names);
+    let mut phases =
+        vec![builder.add(StreamOp::LocalAggregate(plan.clone()), vec![input(Route::Local)], partial.clone(), first_phase())];
+    for (set, column) in plan.distinct_columns()?.into_iter().enumerate() {
+        let mut from = input(Route::Hash(plan.keys.iter().copied().chain([column]).collect()));
+        if plan.append_only {
+            let info = NodeInfo::default().detail("passes values on that are new to this core").shown(&placed.shown);
+            let (op, schema) = (StreamOp::LocalDistinct { plan: plan.clone(), set }, Arc::new(placed.base.as_arrow().clone()));
+            (from.from, from.port) = (builder.add(op, vec![input(Route::Local)], schema, info), PORT_MAIN);
         }
-        let node = NodeId(builder.graph.nodes.len() as u32);
-        let make = phase.factory;
-        let factory: OperatorFactory = Arc::new(move |core| make(node, core));
-        let mut info = NodeInfo::new(phase.kind).kind(info.changes).detail("first phase").shown(key_names);
-        if phase.kind == "DistinctCount" {
-            info = info.state("the different values of each group", keys_bound(key_names, false));
-        }
-        let node = builder.operator(phase.kind, factory, vec![from], partial.clone(), info);
-        edges.push(Input { from: node, port: PORT_MAIN, route: plan.merging_route() });
+        let info = first_phase().state("the different values of each group", keys_bound(key_names, false));
+        phases.push(builder.add(StreamOp::DistinctCount { plan: plan.clone(), set }, vec![from], partial.clone(), info));
     }
-    let node = NodeId(builder.graph.nodes.len() as u32);
-    let plan = plan.clone();
-    let factory: OperatorFactory =
-        Arc::new(
-            move |core| Ok(Box::new(GroupAggregate::merging(&plan, node, core)?.with_totals(&totals)?) as Box<dyn Operator>),
-        );
-    Ok(builder.operator("GroupAggregate", factory, edges, output.clone(), info.detail("second phase: merges partial results")))
+    let edges = phases.into_iter().map(|from| Edge { from, port: PORT_MAIN, route: plan.merging_route() }).collect();
+    Ok(builder.add(
+        group_op(plan.clone(), totals, true),
+        edges,
+        output.clone(),
+        info.detail("second phase: merges partial results"),
+    ))
+}
+
+fn group_op(plan: GroupPlan, totals: Vec<u64>, is_second_phase: bool) -> StreamOp {
+    let op = if plan.calls.is_empty() { StreamOp::Distinct } else { StreamOp::GroupAggregate };
+    op(GroupOp { plan, totals, is_second_phase })
 }
 
 fn check(builder: &Builder<'_>, emission: &Emission) -> Result<()> {

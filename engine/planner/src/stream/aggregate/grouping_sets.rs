@@ -90,14 +90,12 @@ impl Builder<'_> {
         let mut united = self.union(branches, &schema)?;
         if ids.iter().any(|id| id & !mask != 0) {
             // This name lets us detect and reject checkpoints in which sets with the same keys shared one group.
-            let name = format!("RepeatedSets#{}", united.node);
-            self.graph.nodes[united.node.0 as usize].name.clone_from(&name);
-            self.infos[united.node.0 as usize].name = name;
+            self.plan[united.node].name = format!("RepeatedSets#{}", united.node);
         }
         united.shown = all.iter().map(|key| spell(key, input.names())).collect();
         united.shown.push("grouping set".into());
         united.shown.extend(input.shown.iter().cloned());
-        self.infos[united.node.0 as usize].shown.clone_from(&united.shown);
+        self.plan[united.node].text.shown.clone_from(&united.shown);
         let keys: Vec<Expr> = (0..=width).map(|at| column_at(&united.schema, at)).collect();
         let renames: HashMap<String, String> =
             (0..others.len()).map(|i| (others[i].to_string(), names[width + 1 + i].clone())).collect();

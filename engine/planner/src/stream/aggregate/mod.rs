@@ -15,11 +15,12 @@ use datafusion::logical_expr::{Aggregate, Expr};
 use super::builder::Builder;
 use super::emission::Emission;
 use super::implied_bounds;
-use super::properties::{StateBound, Stream};
+use super::properties::Stream;
 use super::sql_text::spell;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::literal;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
+use crate::stream::plan::Retention;
 
 /// Calls of aggregate functions, with the columns that they need besides the keys.
 pub(crate) struct Calls {
@@ -138,24 +139,24 @@ pub(crate) fn with_names(columns: &Schema, names: &[String]) -> SchemaRef {
 }
 
 /// Describes when an aggregation frees its state.
-pub(crate) fn keys_bound(names: &[String], is_of_fixed_size: bool) -> StateBound {
+pub(crate) fn keys_bound(names: &[String], is_of_fixed_size: bool) -> Retention {
     match (names, is_of_fixed_size) {
-        ([], true) => StateBound::Fixed("one row".into()),
-        ([], false) => StateBound::Keys("every different value of its arguments".into()),
-        (_, true) => StateBound::Keys(format!("one entry for each ({})", names.join(", "))),
-        (_, false) => StateBound::Keys(format!("every different value for each ({})", names.join(", "))),
+        ([], true) => Retention::fixed("one row".into()),
+        ([], false) => Retention::keys("every different value of its arguments".into()),
+        (_, true) => Retention::keys(format!("one entry for each ({})", names.join(", "))),
+        (_, false) => Retention::keys(format!("every different value for each ({})", names.join(", "))),
     }
 }
 
 impl Builder<'_> {
     pub(crate) fn aggregate(&mut self, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
         let input = session::aggregate_input(self, aggregate, emission)?;
-        self.ttl_hints.turn_to(&aggregate.input);
+        self.ttl_hints.select(&aggregate.input);
         if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
             return self.grouping_sets(aggregate, sets, input, emission);
         }
         let keys = aggregate.group_expr.clone();
-        if let Some(end) = implied_bounds::DerivedEnd::of_keys(self, &input, &keys) {
+        if let Some(end) = implied_bounds::DerivedEnd::of_keys(self, &input, &keys, true) {
             return end.aggregate(self, input, aggregate, emission);
         }
         self.aggregate_over(input, &keys, &aggregate.aggr_expr, &aggregate.schema, emission, &[])

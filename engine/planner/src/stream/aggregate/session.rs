@@ -10,7 +10,6 @@ use super::window::{Bound, GroupWindow, late_columns};
 use super::{Calls, group, with_names};
 use crate::bind::session_call::{SessionTvf, as_session};
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::plans::{follow, peel, reads};
 use crate::expr::{column_at, columns, plain_column, references};
 use crate::ids::{CoreId, NodeId};
@@ -20,7 +19,10 @@ use crate::parse::interval::literal;
 use crate::parse::window::WINDOW_COLUMNS;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
-use crate::stream::properties::{ChangeKind, Session, StateBound, Stream, TimeRole, WindowId};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Session, Stream, TimeRole, WindowId};
 use crate::stream::rank::{Partitioned, narrowed, replay, widened};
 use crate::stream::sql_text::spell;
 
@@ -112,10 +114,9 @@ pub(crate) fn assign(builder: &mut Builder<'_>, node: &SessionTvf, emission: &Em
     let mut rows = Partitioned::new(builder, input, keys, &[], std::slice::from_ref(&node.time))?;
     let clock = Clock { column: rows.more[0], delay_us: 1, is_processing: id.is_processing, emits_late: emission.wants_late };
     let plan = SessionPlan { by: rows.by.clone(), clock, gap_us: node.gap_us, calls: None, emits_open: false, lateness_us: 0 };
-    let info = info(builder, "SessionAssign", &plan)?.shown(&WINDOW_COLUMNS.map(str::to_owned));
+    let info = info(builder, &plan)?.shown(&WINDOW_COLUMNS.map(str::to_owned));
     rows.hold(None);
-    let mut stream =
-        rows.extend(builder, info, &plan.output_schema(), Some(clock), move |node, core| SessionWindows::new(&plan, node, core))?;
+    let mut stream = rows.extend(builder, info, &plan.output_schema(), Some(clock), StreamOp::SessionAssign(plan))?;
     stream.roles.splice(rows.stream.roles.len().., roles(id));
     narrowed(builder, stream, Vec::new(), &node.schema)
 }
@@ -162,9 +163,9 @@ pub(crate) fn aggregate(
     let changes = if plan.emits_open || plan.lateness_us > 0 { ChangeKind::Retract } else { ChangeKind::Append };
     let shown = [rows.key_names(), WINDOW_COLUMNS.map(str::to_owned).into(), described.clone()].concat();
     let described = (!described.is_empty()).then(|| described.join(", "));
-    let info = info(builder, "SessionAggregate", &plan)?.kind(changes).notes(described.as_slice()).shown(&shown);
+    let info = info(builder, &plan)?.changes(changes).notes(described.as_slice()).shown(&shown);
     let output = plan.output_schema();
-    let node = rows.node(builder, info, &output, Some(clock), move |node, core| SessionWindows::new(&plan, node, core))?;
+    let node = rows.node(builder, info, &output, Some(clock), StreamOp::SessionAggregate(plan));
 
     let base = widened(builder, &DFSchema::empty(), &output)?;
     let mut stream = Stream {
@@ -188,13 +189,13 @@ pub(crate) fn aggregate(
     stream.project(&order, schema).map_err(|e| builder.refuse(&e))
 }
 
-fn info(builder: &Builder<'_>, kind: &'static str, plan: &SessionPlan) -> Result<NodeInfo> {
+fn info(builder: &Builder<'_>, plan: &SessionPlan) -> Result<NodeInfo> {
     let keeps_rows = SessionWindows::new(plan, NodeId(0), CoreId(0)).map_err(|e| e.at(builder.statement))?.keeps_rows();
     let bound = match plan.lateness_us {
         0 => "a session is forgotten when the watermark passes its end".to_owned(),
         lateness_us => format!("a session is forgotten {} after the watermark has passed its end", literal(0, 0, lateness_us)),
     };
-    Ok(NodeInfo::new(kind)
+    Ok(NodeInfo::default()
         .detail(if plan.gap_us == 0 {
             "the sessions of its input".to_owned()
         } else {
@@ -203,6 +204,6 @@ fn info(builder: &Builder<'_>, kind: &'static str, plan: &SessionPlan) -> Result
         .detail(if plan.emits_open { "emits changed open sessions at each tick" } else { "emits on window close" })
         .state(
             if keeps_rows { "the rows of open sessions" } else { "accumulators for each open session" },
-            StateBound::Watermark(bound),
+            Retention::watermark(bound),
         ))
 }

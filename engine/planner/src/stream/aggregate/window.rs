@@ -10,21 +10,20 @@ use datafusion::logical_expr::{Expr, ExprSchemable, lit};
 use super::{Calls, with_names};
 use crate::compile::{self, LogicalStep, compile};
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::{self, column_at, plain_column, references};
-use crate::ids::NodeId;
-use crate::operators::chain::ChainOperator;
-use crate::operators::window::{
-    WINDOW_TIME_BEFORE_END_US, WindowAggregate, WindowEmission, WindowPlan, WindowSource, WindowTime,
-};
-use crate::operators::{Operator, PORT_MAIN};
+use crate::operators::PORT_MAIN;
+use crate::operators::window::{WINDOW_TIME_BEFORE_END_US, WindowEmission, WindowPlan, WindowSource, WindowTime};
 use crate::parse::interval;
-use crate::runtime::graph::{Input, OperatorFactory, Route};
-use crate::settings;
+use crate::runtime::graph::Route;
+use crate::settings::AggregatePhases;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::emission::{Emission, EmissionMode};
 use crate::stream::known_rows;
-use crate::stream::properties::{ChangeKind, PendingWindow, StateBound, Stream, TimeRole, WindowId};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, PendingWindow, Stream, TimeRole, WindowId};
 use crate::stream::sql_text::spell;
 
 /// Which window a GROUP BY is over, and what each of its expressions is.
@@ -188,16 +187,15 @@ pub(crate) fn aggregate(
                 chain = chain.with_event_time(key_count + arg_count);
             }
             let out = chain.output().clone();
-            let factory: OperatorFactory =
-                Arc::new(move |_| Ok(Box::new(ChainOperator::new(chain.clone())) as Box<dyn Operator>));
-            let edge = Input { from: input.node, port: input.port, route: Route::Local };
+
+            let edge = Edge { from: input.node, port: input.port, route: Route::Local };
             let computed = exprs_computed(&key_names, &arg_names, &plain, &calls.exprs);
             let mut notes: Vec<String> = pending.notes.iter().chain(&input.notes).cloned().collect();
             notes.extend((!computed.is_empty()).then(|| format!("project {}", computed.join(", "))));
             let shown: Vec<String> =
                 key_names.iter().chain(&arg_names).cloned().chain([pending.shown[pending.time].clone()]).collect();
-            let info = NodeInfo::new("Chain").notes(&notes).shown(&shown).kind(kind);
-            let node = builder.operator("Chain", factory, vec![edge], out.clone(), info);
+            let info = NodeInfo::default().notes(&notes).shown(&shown).changes(kind);
+            let node = builder.add(StreamOp::Chain { chain, is_behind_join: false }, vec![edge], out.clone(), info);
             let time = key_count + arg_count;
             let source_time = if pending.id.is_processing { WindowTime::Processing } else { WindowTime::Column(time) };
             let time_name = pending.shown[pending.time].clone();
@@ -257,11 +255,7 @@ pub(crate) fn aggregate(
     let output = plan.output_schema().map_err(|e| e.at(builder.statement))?;
     // Rows are routed by key. Without keys, core 0 holds all windows.
     let route = if key_count == 0 { Route::Single } else { Route::Hash((0..key_count).collect()) };
-    let node = NodeId(builder.graph.nodes.len() as u32);
-    let factory: OperatorFactory = {
-        let (plan, combines) = (plan.clone(), builder.phases != settings::AggregatePhases::One);
-        Arc::new(move |core| Ok(Box::new(WindowAggregate::new(&plan, node, core)?.combining(combines)) as Box<dyn Operator>))
-    };
+    let op = StreamOp::WindowAggregate { plan: plan.clone(), combines: builder.phases != AggregatePhases::One };
     let kept = if emission.lateness_us > 0 {
         let lateness = interval::literal(0, 0, emission.lateness_us);
         format!("a window is forgotten {lateness} after the watermark has passed its end")
@@ -274,17 +268,17 @@ pub(crate) fn aggregate(
     };
     let bounds = ["window_start", "window_end", "window_time"].map(str::to_owned);
     let shown: Vec<String> = key_names.iter().cloned().chain(bounds).chain(described.iter().cloned()).collect();
-    let info = NodeInfo::new("WindowAggregate")
-        .kind(changes)
+    let info = NodeInfo::default()
+        .changes(changes)
         .detail(label)
         .notes(&if described.is_empty() { Vec::new() } else { vec![described.join(", ")] })
         .detail(format!("emits {mode}"))
         .shown(&shown)
         .keys(key_names)
         .time(format!("{zone}{}", if window.id.is_processing { " (processing time)" } else { "" }))
-        .state("a group's accumulators for each open window", StateBound::Watermark(kept));
-    let edge = Input { from: placed.node, port: placed.port, route };
-    let node = builder.operator("WindowAggregate", factory, vec![edge], output.clone(), info);
+        .state("a group's accumulators for each open window", Retention::watermark(kept));
+    let edge = Edge { from: placed.node, port: placed.port, route };
+    let node = builder.add(op, vec![edge], output.clone(), info);
     if emission.wants_late {
         let schema = plan.late_schema().map_err(|e| e.at(builder.statement))?;
         builder.late_outputs.push((node, schema));

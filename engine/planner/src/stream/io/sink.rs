@@ -14,20 +14,22 @@ use crate::catalog::ColumnSource;
 use crate::connect::{ChangelogMode, SinkRef, TableSpec};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result, Span};
-use crate::explain::NodeInfo;
 use crate::expr::{column_at, unqualified};
 use crate::ids::NodeId;
-use crate::operators::aggregate::TableIds;
-use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
-use crate::operators::{Operator, PORT_MAIN};
+use crate::operators::PORT_MAIN;
 use crate::parse::interval;
 use crate::parse::types::{DeclaredLength, data_type_name};
-use crate::runtime::graph::{Input, OperatorFactory, Role, Route, SinkSpec};
+use crate::runtime::graph::{Route, SinkSpec};
 use crate::settings::OnError;
 use crate::stream::builder::Builder;
 use crate::stream::emission::{Emission, EmissionMode};
+use crate::stream::op::SinkOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
 use crate::stream::program::Program;
-use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::rank;
 
 /// The target of a statement.
@@ -113,18 +115,13 @@ pub(crate) fn emit(builder: &mut Builder<'_>, stream: Stream, emission: &Emissio
     match emission.mode {
         EmissionMode::Every(interval_us) => {
             let placed = builder.materialize(stream)?;
-            let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
-            let node = NodeId(builder.graph.nodes.len() as u32);
-            let columns = schema.clone();
-            let factory: OperatorFactory = Arc::new(move |core| {
-                Ok(Box::new(EmitEvery::new(&columns, interval_us, TableIds::of(node, core).next())?) as Box<dyn Operator>)
-            });
-            let info = NodeInfo::new("EmitEvery")
-                .kind(placed.kind)
+
+            let info = NodeInfo::default()
+                .changes(placed.kind)
                 .detail(format!("every {} of epoch time", interval::literal(0, 0, interval_us)))
                 .shown(&placed.shown)
-                .state("net changes since the last emission", StateBound::Watermark("emptied at each emission".into()));
-            behind(builder, "EmitEvery", factory, placed, &schema, info)
+                .state("net changes since the last emission", Retention::watermark("emptied at each emission".into()));
+            Ok(append(builder, StreamOp::EmitEvery { interval_us }, placed, info))
         }
         EmissionMode::AfterWatermark if !windowed => {
             let placed = builder.materialize(stream)?;
@@ -138,37 +135,23 @@ pub(crate) fn emit(builder: &mut Builder<'_>, stream: Stream, emission: &Emissio
                 .at(builder.statement)
                 .hint("select the watermark column unchanged; after GROUP BY, only window bounds are event time"));
             };
-            let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
-            let node = NodeId(builder.graph.nodes.len() as u32);
-            let columns = schema.clone();
-            let factory: OperatorFactory = Arc::new(move |core| {
-                Ok(Box::new(EmitAfterWatermark::new(&columns, time, TableIds::of(node, core).next())?) as Box<dyn Operator>)
-            });
-            let info = NodeInfo::new("EmitAfterWatermark")
-                .kind(placed.kind)
+
+            let info = NodeInfo::default()
+                .changes(placed.kind)
                 .shown(&placed.shown)
                 .time(placed.shown[time].clone())
-                .state(
-                    "rows that the watermark has not passed",
-                    StateBound::Watermark("released as the watermark passes".into()),
-                );
-            behind(builder, "EmitAfterWatermark", factory, placed, &schema, info)
+                .state("rows that the watermark has not passed", Retention::watermark("released as the watermark passes".into()));
+            Ok(append(builder, StreamOp::EmitAfterWatermark { time }, placed, info))
         }
         _ => Ok(stream),
     }
 }
 
-fn behind(
-    builder: &mut Builder<'_>,
-    kind: &str,
-    factory: OperatorFactory,
-    placed: Stream,
-    schema: &SchemaRef,
-    info: NodeInfo,
-) -> Result<Stream> {
-    let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
-    let node = builder.operator(kind, factory, vec![edge], schema.clone(), info);
-    Ok(Stream { node, port: PORT_MAIN, ..placed })
+/// Adds a node that has the columns of its materialized input.
+fn append(builder: &mut Builder<'_>, op: StreamOp, input: Stream, info: NodeInfo) -> Stream {
+    let edge = Edge { from: input.node, port: input.port, route: Route::Local };
+    let node = builder.add(op, vec![edge], Arc::new(input.base.as_arrow().clone()), info);
+    Stream { node, port: PORT_MAIN, ..input }
 }
 
 /// Maps the query's columns to the sink's by position. Casts where nothing is lost silently, and fills columns that the INSERT
@@ -281,8 +264,8 @@ pub(crate) fn write(
     let schema: SchemaRef = target.schema.clone();
     let stays = mode == ChangelogMode::Append || key.is_empty() || rank::is_partitioned_by(builder, &placed, &key);
     let route = if stays { Route::Local } else { Route::Hash(key.clone()) };
-    let mut info = NodeInfo::new("Sink")
-        .kind(placed.kind)
+    let mut info = NodeInfo::default()
+        .changes(placed.kind)
         .keys(key.iter().map(|c| schema.field(*c).name().clone()).collect())
         .detail(format!("connector {}", target.connector))
         .detail(format!(
@@ -299,17 +282,14 @@ pub(crate) fn write(
             (EmissionMode::Every(us), _) => format!("EMIT EVERY {}", interval::literal(0, 0, us)),
             (mode, _) => mode.sql().to_owned(),
         });
-    info.details.extend(target.sink.notes());
-    let edge = Input { from: placed.node, port: placed.port, route };
-    let role = Role::Sink(SinkSpec { sink: target.sink.clone(), mode, key });
+    info.text.details.extend(target.sink.notes());
+    let edge = Edge { from: placed.node, port: placed.port, route };
+    let op =
+        StreamOp::Sink(SinkOp { connector: target.connector.clone(), spec: SinkSpec { sink: target.sink.clone(), mode, key } });
     let base = placed.base.as_arrow().clone();
-    let node = builder.add(&target.name, role, vec![edge], sink_schema(&schema, &base), info);
-    let taken = builder.graph.nodes.iter().filter(|n| n.name == target.name).count();
-    if taken == 0 {
-        let at = node.0 as usize;
-        builder.graph.nodes[at].name.clone_from(&target.name);
-        builder.infos[at].name.clone_from(&target.name);
-    }
+    let is_taken = builder.plan.nodes.iter().any(|node| node.name == target.name);
+    let node = builder.add(op, vec![edge], sink_schema(&schema, &base), info);
+    builder.plan[node].name = if is_taken { format!("{}#{node}", target.name) } else { target.name.clone() };
     Ok(node)
 }
 
@@ -372,24 +352,24 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
 
 /// Gives each sink that may reject rows its policy: its table's, else that of the table that its rows come from, else the job's.
 /// Returns the sinks that produce dead letters, grouped by destination. Nodes before `first` already have a policy.
-pub(crate) fn judge(
+pub(crate) fn assign_policies(
     builder: &mut Builder<'_>,
     targets: &HashMap<String, Target>,
     of_job: &OnError,
     first: usize,
 ) -> BTreeMap<String, Vec<NodeId>> {
     let mut by_table: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-    for at in first..builder.graph.nodes.len() {
-        let node = &builder.graph.nodes[at];
-        let Role::Sink(SinkSpec { sink, .. }) = &node.role else { continue };
+    for at in first..builder.plan.nodes.len() {
+        let node = &builder.plan.nodes[at];
+        let StreamOp::Sink(SinkOp { spec: SinkSpec { sink, .. }, .. }) = &node.op else { continue };
         if !sink.rejects_rows() {
             continue;
         }
         let written = targets.values().find(|target| Arc::ptr_eq(&target.sink, sink)).map(|target| target.name.clone());
-        let mut tables = written.into_iter().chain(builder.judging_table(&node.inputs));
+        let mut tables = written.into_iter().chain(builder.policy_table(&node.inputs));
         let on_error =
             tables.find_map(|name| builder.tables.planned.get(&name)?.on_error.clone()).unwrap_or_else(|| of_job.clone());
-        builder.graph.nodes[at].policy = on_error.policy();
+        builder.plan.nodes[at].policy = on_error.policy();
         if let OnError::DeadLetter(table) = on_error {
             by_table.entry(table).or_default().push(NodeId(at as u32));
         }

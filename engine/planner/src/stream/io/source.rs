@@ -17,15 +17,17 @@ use crate::connect::filesystem::FILE_RECORD;
 use crate::connect::{ConnectorSpec, TableSpec};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::{self, clock, references, unqualified};
 use crate::functions::{cuts_times, least_digits, time_cut};
 use crate::operators::RowPolicy;
 use crate::operators::chain::PLACE_COLUMNS;
 use crate::optimize::usage::{ColumnUsage, TableUsage};
-use crate::runtime::graph::{Role, SourceSpec};
+use crate::runtime::graph::SourceSpec;
 use crate::settings::{LengthPolicy, OnError};
 use crate::stream::builder::Builder;
+use crate::stream::op::SourceOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::sql_text::{Names, own_names, spell};
 use crate::time::WatermarkSpec;
@@ -130,7 +132,14 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
     let mut source = match of_program {
         Ok(Some(source)) => Ok(source),
-        Ok(None) => make(&table),
+        Ok(None) => make(&TableSpec {
+            physical: Arc::new(Schema::new(declared.iter().map(|at| with_max_length(planned, *at)).collect::<Vec<_>>())),
+            ..table
+        })
+        .map(|source| match builder.wrap_source {
+            Some(wrap) => wrap(name, source),
+            None => source,
+        }),
         Err(error) => Err(error),
     }
     .map_err(|e| in_table(e, name, span))?;
@@ -198,7 +207,7 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     };
     let out = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
     let mut roles = vec![TimeRole::None; wanted.len() + places.len()];
-    let mut info = NodeInfo::new("Source").detail(format!("connector {}", spec.name));
+    let mut info = NodeInfo::default().detail(format!("connector {}", spec.name));
     for (at, column) in wanted.iter().enumerate() {
         if planned.computed[*column].as_ref().is_some_and(clock::is_proctime) {
             roles[at] = TimeRole::Processing;
@@ -224,7 +233,7 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     };
     let has_watermark = watermark.is_some();
     let changes = if source.is_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
-    info = info.kind(changes).detail(format!("columns {shown_columns}"));
+    info = info.changes(changes).detail(format!("columns {shown_columns}"));
     if chain.is_some() {
         for (at, column) in wanted.iter().enumerate() {
             if let Some(expr) = &planned.computed[*column] {
@@ -233,17 +242,16 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
             }
         }
     }
-    info.details.extend(source.notes());
+    info.text.details.extend(source.notes());
     if let Some(on_error) = &planned.on_error {
         info = info.detail(format!("on_error {on_error}"));
     }
     let policy = planned.on_error.as_ref().map(OnError::policy);
-    let node = builder.add(name, Role::Source(SourceSpec { source, chain, watermark }), Vec::new(), schema, info);
-    let place = node.0 as usize;
-    name.clone_into(&mut builder.graph.nodes[place].name);
-    name.clone_into(&mut builder.infos[place].name);
+    let op = StreamOp::Source(SourceOp { connector: spec.name, spec: SourceSpec { source, chain, watermark } });
+    let node = builder.add(op, Vec::new(), schema, info);
+    name.clone_into(&mut builder.plan[node].name);
     if let Some(policy) = policy {
-        builder.graph.nodes[place].policy = policy;
+        builder.plan[node].policy = policy;
     }
     // Use the table's column names, so that scans find their columns by name.
     let stream = Stream::behind(node, out, roles, changes, has_watermark);
@@ -312,4 +320,13 @@ fn narrowed(field: &FieldRef, usage: &ColumnUsage) -> FieldRef {
     let (ColumnUsage::Fields(names), DataType::Struct(all)) = (usage, field.data_type()) else { return field.clone() };
     let kept: Fields = all.iter().filter(|f| names.contains(f.name())).cloned().collect();
     Arc::new(Field::new(field.name(), DataType::Struct(kept), field.is_nullable()).with_metadata(field.metadata().clone()))
+}
+
+/// A declared column, with its length limit in the metadata, for connectors that generate values.
+fn with_max_length(table: &PlannedTable, column: usize) -> FieldRef {
+    let field = table.schema.fields()[column].clone();
+    let Some(length) = table.def.columns[column].length else { return field };
+    let mut metadata = field.metadata().clone();
+    metadata.insert("tiderace.max_length".to_owned(), length.max.to_string());
+    Arc::new(field.as_ref().clone().with_metadata(metadata))
 }

@@ -7,13 +7,13 @@ use arrow::datatypes::SchemaRef;
 use crate::bind::table::PlannedTable;
 use crate::catalog::TableDef;
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
-use crate::ids::NodeId;
-use crate::operators::Operator;
-use crate::operators::upsert_normalize::UpsertNormalize;
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::runtime::graph::Route;
 use crate::stream::builder::Builder;
-use crate::stream::properties::{ChangeKind, StateBound, Stream};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Stream};
 
 /// The primary key of a table whose source emits upserts; `None` for other tables.
 pub(crate) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
@@ -49,14 +49,12 @@ pub(crate) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
 /// Converts the upserts of `source` into a changelog. `key` lists the primary key columns.
 pub(crate) fn normalize(builder: &mut Builder<'_>, source: Stream, key: Vec<usize>) -> Stream {
     let schema: SchemaRef = Arc::new(source.base.as_arrow().clone());
-    let (node, columns, by) = (NodeId(builder.graph.nodes.len() as u32), schema.clone(), key.clone());
-    let factory: OperatorFactory =
-        Arc::new(move |_| Ok(Box::new(UpsertNormalize::new(node, &columns, &by)?) as Box<dyn Operator>));
-    let info = NodeInfo::new("UpsertNormalize")
-        .kind(ChangeKind::Retract)
+
+    let info = NodeInfo::default()
+        .changes(ChangeKind::Retract)
         .keys(key.iter().map(|at| schema.field(*at).name().clone()).collect())
-        .state("the last row of each key", StateBound::Keys("one row for each key that is not deleted".into()));
-    let edge = Input { from: source.node, port: source.port, route: Route::Hash(key.clone()) };
-    let node = builder.operator("UpsertNormalize", factory, vec![edge], schema, info);
+        .state("the last row of each key", Retention::keys("one row for each key that is not deleted".into()));
+    let edge = Edge { from: source.node, port: source.port, route: Route::Hash(key.clone()) };
+    let node = builder.add(StreamOp::UpsertNormalize { key: key.clone() }, vec![edge], schema, info);
     Stream { node, kind: ChangeKind::Retract, unique_keys: vec![key], ..source }
 }

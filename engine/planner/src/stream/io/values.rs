@@ -7,12 +7,11 @@ use datafusion::common::{DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::logical_expr::Expr;
 
 use crate::compile::{self};
-use crate::connect::values::ValuesSource;
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr;
-use crate::runtime::graph::{Role, SourceSpec};
 use crate::stream::builder::Builder;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 
 impl Builder<'_> {
@@ -56,9 +55,9 @@ impl Builder<'_> {
             &arrow::array::RecordBatchOptions::new().with_row_count(Some(rows.len())),
         )
         .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
-        let spec = SourceSpec { source: ValuesSource::new(batch), chain: None, watermark: None };
-        let info = NodeInfo::new("Values").detail(format!("{} rows", rows.len()));
-        let node = self.add("Values", Role::Source(spec), Vec::new(), nullable.clone(), info);
+
+        let info = NodeInfo::default().detail(format!("{} rows", rows.len()));
+        let node = self.add(StreamOp::Values(batch), Vec::new(), nullable.clone(), info);
         let base = expr::unqualified(&nullable).map_err(|e| self.refuse(&e))?;
         let roles = vec![TimeRole::None; base.fields().len()];
         Ok(Stream::behind(node, base, roles, ChangeKind::Append, false).rename(schema))

@@ -20,19 +20,23 @@ use self::input::JoinInput;
 use super::builder::{Builder, with_types};
 use super::emission::{Emission, EmissionMode};
 use super::implied_bounds::DerivedEnd;
-use super::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use super::properties::{ChangeKind, Stream, TimeRole};
 use super::sql_text::{Names, spell};
 use crate::compile;
 use crate::error::{Code, Result};
-use crate::explain::NodeInfo;
 use crate::ids::NodeId;
 use crate::normalize::unique_names;
+use crate::operators::PORT_MAIN;
 use crate::operators::chain::{FusedChain, Step};
-use crate::operators::join::{Alone, EquiJoin, JoinColumn, JoinKind, JoinPlan, JoinWindow, LateRows, NetChanges, Residual};
-use crate::operators::{Operator, PORT_MAIN};
+use crate::operators::join::{Alone, JoinColumn, JoinKind, JoinPlan, JoinWindow, LateRows, Residual};
 use crate::optimize::join_condition::Condition;
 use crate::parse::interval;
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::runtime::graph::Route;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::plan::StreamNode;
 
 /// Plans a join without time bounds, or a window join.
 pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) -> Result<Stream> {
@@ -50,7 +54,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     }
     let (name, kind, alone) = kind_of(join.join_type);
     let is_shown = alone.map(|alone| kind == JoinKind::Pairs || alone != Alone::Never);
-    let derived = DerivedEnd::of_join(builder, &streams, &condition.keys);
+    let derived = DerivedEnd::of_join(builder, &streams, &condition.keys, ttl::is_hinted(join));
     if let Some((key, ends)) = &derived {
         condition.null_safe.push(condition.null_safe[*key]);
         condition.keys.iter_mut().zip(ends).for_each(|(keys, end)| keys.push(end.expr.clone()));
@@ -230,12 +234,9 @@ fn describe(name: &str, plan: &JoinPlan, inputs: &[JoinInput; 2], residual: Opti
         format!("{} {equals} {}", inputs[0].key_names[at], inputs[1].key_names[at])
     });
     let keys: Vec<String> = equalities.collect();
-    let mut info = match (&plan.window, keys.is_empty()) {
-        (_, true) => NodeInfo::new("CrossJoin").detail(name),
-        (None, _) => NodeInfo::new("Join").detail(format!("{name}, on {}", keys.join(" AND "))),
-        (Some(_), _) => NodeInfo::new("WindowJoin").detail(format!("{name}, on {}", keys.join(" AND "))),
-    };
-    info.details.extend(residual.map(|condition| format!("pairs match if {condition}")));
+    let mut info =
+        NodeInfo::default().detail(if keys.is_empty() { name.to_owned() } else { format!("{name}, on {}", keys.join(" AND ")) });
+    info.text.details.extend(residual.map(|condition| format!("pairs match if {condition}")));
     if keys.is_empty() && plan.visits_pairs() {
         info = info.detail(format!("the smaller side may have {} rows", plan.cross_rows_max));
     }
@@ -244,17 +245,17 @@ fn describe(name: &str, plan: &JoinPlan, inputs: &[JoinInput; 2], residual: Opti
         values => format!("rows ({})", values.join(", ")),
     });
     let ttls_us = plan.sides.each_ref().map(|side| side.ttl_us);
-    info.has_ttl = ttls_us != [None; 2];
+
     let bound = if plan.window.is_some() {
-        StateBound::Watermark("a window's rows are forgotten when it closes".into())
+        Retention::watermark("a window's rows are forgotten when it closes".into())
     } else if ttls_us == [None; 2] {
-        StateBound::Keys("a row is kept until its input deletes it".into())
+        Retention::keys("a row is kept until its input deletes it".into())
     } else {
         let [left, right] =
             ttls_us.map(|ttl| ttl.map_or("until deleted".into(), |us| format!("for {}", interval::literal(0, 0, us))));
         let results = if plan.retracts_expired { "are retracted" } else { "stay" };
         let how = format!("left rows are kept {left}, right rows {right}; results of expired rows {results}");
-        if ttls_us.contains(&None) { StateBound::Keys(how) } else { StateBound::Watermark(how) }
+        if ttls_us.contains(&None) { Retention::keys(how) } else { Retention::watermark(how) }
     };
     info.state(format!("left {}, right {}", kept[0], kept[1]), bound)
 }
@@ -269,18 +270,17 @@ fn add(
     emission: &Emission,
 ) -> Result<Stream> {
     check_emission(builder, &plan, emission)?;
-    let node = NodeId(builder.graph.nodes.len() as u32);
-    EquiJoin::new(&plan, node).map_err(|e| e.at(builder.statement))?;
+    let node = builder.plan.next_id();
     if let Some(late) = plan.window.as_ref().and_then(|window| window.late.as_ref()) {
         builder.late_outputs.push((node, late.schema.clone()));
     }
     let kind = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let route = if plan.null_safe.is_empty() { Route::Single } else { Route::Hash((0..plan.null_safe.len()).collect()) };
-    let edges = inputs.iter().map(|input| Input { from: input.placed.node, port: input.placed.port, route: route.clone() });
-    let (output, shown) = (plan.output.clone(), info.shown.clone());
+    let edges = inputs.iter().map(|input| Edge { from: input.placed.node, port: input.placed.port, route: route.clone() });
+    let (output, shown) = (plan.output.clone(), info.text.shown.clone());
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(EquiJoin::new(&plan, node)?) as Box<dyn Operator>));
-    builder.operator(info.kind, factory, edges.collect(), output, info.kind(kind));
+
+    builder.add(StreamOp::join(plan), edges.collect(), output, info.changes(kind));
     let roles = vec![TimeRole::None; shown.len()];
     Ok(Stream { shown, ..Stream::behind(node, base, roles, kind, inputs.iter().all(|input| input.placed.has_watermark)) })
 }
@@ -311,21 +311,18 @@ fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -
 /// Whether `node` may emit a row that pairs values from different points in time, and retract it in the same epoch.
 pub(crate) fn halves_updates(builder: &Builder<'_>, node: NodeId) -> bool {
     // These emit the net change of an epoch.
-    let passes = |info: &NodeInfo| info.changes == ChangeKind::Retract && !matches!(info.kind, "GroupAggregate" | "NetChanges");
-    builder
-        .upstream(node, passes)
-        .into_iter()
-        .any(|at| builder.graph.nodes[at].inputs.len() > 1 && builder.infos[at].state.is_some())
+    let passes = |node: &StreamNode| {
+        node.changes == ChangeKind::Retract && !matches!(node.op, StreamOp::GroupAggregate(_) | StreamOp::NetChanges)
+    };
+    builder.plan.upstream(node, passes).any(|node| node.inputs.len() > 1 && node.is_stateful())
 }
 
 fn net_changes(builder: &mut Builder<'_>, joined: &Stream) -> NodeId {
-    let node = NodeId(builder.graph.nodes.len() as u32);
-    let (schema, output) = (joined.base.inner().clone(), joined.base.inner().clone());
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(NetChanges::new(&schema, node)?) as Box<dyn Operator>));
-    let info = NodeInfo::new("NetChanges")
-        .kind(joined.kind)
+    let output = joined.base.inner().clone();
+    let info = NodeInfo::default()
+        .changes(joined.kind)
         .shown(&joined.shown)
         .detail("hides half-applied updates from expressions that may fail")
-        .state("the changes of an epoch", StateBound::Watermark("emptied at each tick".into()));
-    builder.operator("NetChanges", factory, vec![Input { from: joined.node, port: PORT_MAIN, route: Route::Local }], output, info)
+        .state("the changes of an epoch", Retention::watermark("emptied at each tick".into()));
+    builder.add(StreamOp::NetChanges, vec![Edge { from: joined.node, port: PORT_MAIN, route: Route::Local }], output, info)
 }

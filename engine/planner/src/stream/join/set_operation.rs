@@ -3,14 +3,15 @@
 use datafusion::logical_expr::UserDefinedLogicalNodeCore;
 
 use super::input::JoinInput;
-use crate::explain::NodeInfo;
 use crate::operators::join::{Alone, JoinColumn, JoinKind, JoinPlan};
 use crate::optimize::join_condition::Condition;
 use crate::optimize::set_operation::SetOperation;
 use crate::optimize::subquery::decorrelate::columns_of;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
-use crate::stream::properties::{StateBound, Stream};
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::Stream;
 
 impl SetOperation {
     pub(crate) fn plan(&self, builder: &mut Builder<'_>, emission: &Emission) -> crate::error::Result<Stream> {
@@ -23,8 +24,7 @@ impl SetOperation {
         };
         let inputs = [place(0)?, place(1)?];
         let all = self.all;
-        let (name, kind) =
-            if self.is_except { ("Except", JoinKind::Except { all }) } else { ("Intersect", JoinKind::Intersect { all }) };
+        let kind = if self.is_except { JoinKind::Except { all } } else { JoinKind::Intersect { all } };
         let plan = JoinPlan {
             kind,
             sides: inputs.each_ref().map(|input| input.side(Alone::Never, None)),
@@ -37,10 +37,10 @@ impl SetOperation {
             cross_rows_max: u64::MAX,
             consistency: builder.consistency,
         };
-        let info = NodeInfo::new(name)
+        let info = NodeInfo::default()
             .detail(if all { "all" } else { "distinct" })
             .shown(&inputs[0].placed.shown)
-            .state("how often each side has a row", StateBound::Keys("one entry for each different row".into()));
+            .state("how often each side has a row", Retention::keys("one entry for each different row".into()));
         let unique_keys = if all { Vec::new() } else { vec![(0..width).collect()] };
         Ok(Stream { unique_keys, ..super::add(builder, plan, &inputs, info, self.schema(), emission)? })
     }

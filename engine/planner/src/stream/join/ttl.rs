@@ -19,7 +19,7 @@ pub(crate) fn hinted_us(input: &LogicalPlan) -> Option<i64> {
 
 /// Rejects TTL hints on a join whose state is already bounded by time.
 pub(crate) fn refuse_hints(builder: &Builder<'_>, join: &Join) -> Result<()> {
-    if hinted_us(&join.left).or(hinted_us(&join.right)).is_none() {
+    if !is_hinted(join) {
         return Ok(());
     }
     let what = "the STATE_TTL hint has no effect here: this join already drops rows that can no longer match";
@@ -37,4 +37,9 @@ impl JoinSettings {
     pub(crate) fn ttl_us_of(&self, input: &LogicalPlan) -> Option<i64> {
         Some(hinted_us(input).or(self.ttl_us).unwrap_or(self.state_ttl_us)).filter(|us| *us > 0)
     }
+}
+
+/// Whether a STATE_TTL hint names a side of the join.
+pub(crate) fn is_hinted(join: &Join) -> bool {
+    hinted_us(&join.left).or(hinted_us(&join.right)).is_some()
 }

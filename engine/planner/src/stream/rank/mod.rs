@@ -17,20 +17,23 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr};
 use super::builder::Builder;
 use super::emission::{Emission, EmissionMode};
 use super::implied_bounds::DerivedEnd;
-use super::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use super::properties::{ChangeKind, Stream, TimeRole};
 use super::sql_text::{sorted, spell};
 use super::temporal_filter;
 use crate::bind::session_call::as_session;
 use crate::bind::window_call::WindowTvf;
 use crate::error::Result;
-use crate::explain::NodeInfo;
 use crate::expr::plans::peel;
 use crate::expr::{columns, literal, plain_column};
-use crate::ids::{CoreId, NodeId};
-use crate::operators::rank::{Clock, Partitioning, TimeSort};
+use crate::ids::NodeId;
+use crate::operators::PORT_MAIN;
+use crate::operators::rank::{Clock, Partitioning};
 use crate::operators::window::WINDOW_TIME_BEFORE_END_US;
-use crate::operators::{Operator, PORT_MAIN};
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::runtime::graph::Route;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
 
 /// A materialized stream whose keys, order and arguments are columns.
 pub(crate) struct Partitioned {
@@ -41,6 +44,8 @@ pub(crate) struct Partitioned {
     pub more: Vec<usize>,
     /// Whether the next node's late rows are wanted.
     pub wants_late: bool,
+    /// Whether the last key is a window end that the query only implies.
+    has_implied_window: bool,
     /// The rows are on their partitions' cores already.
     is_routed: bool,
     /// `ORDER BY`, for EXPLAIN.
@@ -82,14 +87,24 @@ impl Partitioned {
         };
         let stream = builder.materialize(stream)?;
         let by = Partitioning { input: Arc::new(stream.base.as_arrow().clone()), keys, order };
-        Ok(Self { stream, by, more, wants_late: false, is_routed: false, order_text })
+        Ok(Self { stream, by, more, wants_late: false, has_implied_window: false, is_routed: false, order_text })
     }
 
     /// As [`Self::new`], with the end of a window value among `keys` as an additional key.
-    fn with_window_end(builder: &mut Builder<'_>, input: Stream, keys: &[Expr], order: &[SortExpr]) -> Result<Self> {
-        let Some(end) = DerivedEnd::of_keys(builder, &input, keys) else { return Self::new(builder, input, keys, order, &[]) };
+    fn with_window_end(
+        builder: &mut Builder<'_>,
+        input: Stream,
+        keys: &[Expr],
+        order: &[SortExpr],
+        emission: &Emission,
+    ) -> Result<Self> {
+        let is_useful = input.kind == ChangeKind::Append && !emission.mode.shows_open_windows();
+        let Some(end) = DerivedEnd::of_keys(builder, &input, keys, is_useful) else {
+            return Self::new(builder, input, keys, order, &[]);
+        };
         let mut rows = Self::new(builder, input, &[keys.to_vec(), vec![end.expr]].concat(), order, &[])?;
         rows.stream.roles[rows.by.keys[keys.len()]] = TimeRole::WindowEnd(end.id);
+        rows.has_implied_window = true;
         Ok(rows)
     }
 
@@ -149,11 +164,11 @@ impl Partitioned {
     }
 
     /// The state bound of a node that keeps `what` per partition.
-    fn bound(&self, what: &str) -> StateBound {
+    fn bound(&self, what: &str) -> Retention {
         if self.by.keys.is_empty() {
-            StateBound::Fixed(what.to_owned())
+            Retention::fixed(what.to_owned())
         } else {
-            StateBound::Keys(format!("{what}{}", self.for_each()))
+            Retention::keys(format!("{what}{}", self.for_each()))
         }
     }
 
@@ -162,17 +177,15 @@ impl Partitioned {
     }
 
     /// Adds a node that reads the stream. `late` is the clock by which it finds late rows.
-    pub(crate) fn node<O: Operator + 'static>(
+    pub(crate) fn node(
         &self,
         builder: &mut Builder<'_>,
         mut info: NodeInfo,
         output: &SchemaRef,
         late: Option<Clock>,
-        make: impl Fn(NodeId, CoreId) -> Result<O> + Send + Sync + 'static,
-    ) -> Result<NodeId> {
-        let node = NodeId(builder.graph.nodes.len() as u32);
-        make(node, CoreId(0)).map_err(|e| e.at(builder.statement))?;
-        let factory: OperatorFactory = Arc::new(move |core| Ok(Box::new(make(node, core)?) as Box<dyn Operator>));
+        op: StreamOp,
+    ) -> NodeId {
+        let node = builder.plan.next_id();
         let route = match &self.by.keys {
             _ if self.is_routed => Route::Local,
             keys if keys.is_empty() => Route::Single,
@@ -183,37 +196,37 @@ impl Partitioned {
             info = info.time(format!("{}{kind}", self.stream.shown[clock.column]));
             builder.late_outputs.extend(clock.emits_late.then(|| (node, clock.late_schema(&self.by.input))));
         }
-        let edge = Input { from: self.stream.node, port: self.stream.port, route };
-        Ok(builder.operator(info.kind, factory, vec![edge], output.clone(), info.keys(self.key_names()).notes(&self.order_text)))
+        let edge = Edge { from: self.stream.node, port: self.stream.port, route };
+        builder.add(op, vec![edge], output.clone(), info.keys(self.key_names()).notes(&self.order_text))
     }
 
-    /// Adds a node that emits the stream's columns and perhaps more, which `info.shown` names. Returns its output stream.
-    pub(crate) fn extend<O: Operator + 'static>(
+    /// Adds a node that emits the stream's columns and perhaps more, which `info.text.shown` names. Returns its output stream.
+    pub(crate) fn extend(
         &self,
         builder: &mut Builder<'_>,
         mut info: NodeInfo,
         output: &SchemaRef,
         late: Option<Clock>,
-        make: impl Fn(NodeId, CoreId) -> Result<O> + Send + Sync + 'static,
+        op: StreamOp,
     ) -> Result<Stream> {
         let mut stream = self.stream.clone();
-        stream.shown.append(&mut info.shown);
+        stream.shown.append(&mut info.text.shown);
         stream.kind = info.changes;
         stream.roles.resize(output.fields().len(), TimeRole::None);
         stream.base = widened(builder, &stream.base, output)?;
         stream.schema = stream.base.clone();
-        (stream.node, stream.port) = (self.node(builder, info.shown(&stream.shown), output, late, make)?, PORT_MAIN);
+        (stream.node, stream.port) = (self.node(builder, info.shown(&stream.shown), output, late, op), PORT_MAIN);
         stream.partitioned_at = Some((stream.node, self.by.keys.clone()));
         Ok(stream)
     }
 
     /// Sorts the stream by its time order.
     fn sort_by_time(&mut self, builder: &mut Builder<'_>, clock: Clock) -> Result<()> {
-        let bound = StateBound::Watermark("released as the watermark passes".into());
-        let info = NodeInfo::new("TimeSort").state("rows that the watermark has not passed", bound);
+        let bound = Retention::watermark("released as the watermark passes".into());
+        let info = NodeInfo::default().state("rows that the watermark has not passed", bound);
         let by = self.by.clone();
         self.hold(Some(clock));
-        self.stream = self.extend(builder, info, &self.by.input, Some(clock), move |node, _| TimeSort::new(&by, clock, node))?;
+        self.stream = self.extend(builder, info, &self.by.input, Some(clock), StreamOp::TimeSort { by, clock })?;
         self.is_routed = true;
         Ok(())
     }
@@ -223,8 +236,8 @@ impl Partitioned {
 /// subset of `key`.
 pub(crate) fn is_partitioned_by(builder: &Builder<'_>, stream: &Stream, key: &[usize]) -> bool {
     let mut node = stream.node;
-    while let ("Chain", [Input { from, route: Route::Local, .. }]) =
-        (builder.infos[node.0 as usize].kind, &builder.graph.nodes[node.0 as usize].inputs[..])
+    while let (StreamOp::Chain { .. }, [Edge { from, route: Route::Local, .. }]) =
+        (&builder.plan[node].op, &builder.plan[node].inputs[..])
     {
         node = *from;
     }
@@ -290,12 +303,12 @@ pub(crate) fn input(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Em
     let late_outputs = builder.late_outputs.len();
     let below = if is_ranked(plan) || has_window_aggregate(plan) { emission.clone() } else { Emission::default() };
     let stream = builder.build(plan, &below)?;
-    builder.ttl_hints.turn_to(plan);
+    builder.ttl_hints.select(plan);
     Ok((stream, emission.wants_late && builder.late_outputs.len() == late_outputs))
 }
 
 /// Whether nodes of this module, or the windows below them, fully implement the EMIT clause's window semantics.
-pub(crate) fn heeds(plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
+pub(crate) fn implements_emit(plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
     let is_final = emission.mode != EmissionMode::OnWindowClose || stream.kind == ChangeKind::Append;
     is_ranked(plan) && (has_window_aggregate(plan) || is_final && emission.lateness_us == 0)
 }

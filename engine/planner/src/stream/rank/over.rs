@@ -11,15 +11,17 @@ use datafusion::logical_expr::{Expr, Window, WindowFrame, WindowFrameBound, Wind
 use super::bound::window_call;
 use super::{Partitioned, input, narrowed};
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::{column_at, literal};
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
-use crate::operators::over::{ChangingOver, Frame, FrameUnits, OverCall, OverFunction, OverPlan, RunningOver};
+use crate::operators::over::{Frame, FrameUnits, OverCall, OverFunction, OverPlan};
 use crate::stream::aggregate::Calls;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::expiry::{self, Kept};
-use crate::stream::properties::{ChangeKind, StateBound, Stream};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Stream};
 use crate::stream::sql_text::{Names, spell, spell_all};
 
 const DAY_US: i128 = 86_400_000_000;
@@ -88,20 +90,18 @@ fn stage(
     let counts_rows = plan.calls.iter().all(|call| call.frame.units == FrameUnits::Rows);
     let is_by_arrival = rows.is_by_arrival() && (counts_rows || !rows.by.order.is_empty());
     if window.is_some() || plan.calls.iter().any(OverCall::needs_all_rows) || clock.is_none() && !is_by_arrival {
-        let info = NodeInfo::new("ChangingOver").notes(&details).shown(&texts);
+        let info = NodeInfo::default().notes(&details).shown(&texts);
         let info = if window.is_some() {
-            let bound = StateBound::Watermark("a window is forgotten when the watermark passes its end".into());
+            let bound = Retention::watermark("a window is forgotten when the watermark passes its end".into());
             info.detail("emits on window close").state("the rows of open windows", bound)
         } else {
             let reach = if plan.reach_rows().is_some() { "the rows around it" } else { "its whole partition" };
-            let info = info.kind(ChangeKind::Retract).detail(format!("a change recomputes {reach}"));
-            info.state("the rows in their order", StateBound::Keys("every current row of its input".into()))
+            let info = info.changes(ChangeKind::Retract).detail(format!("a change recomputes {reach}"));
+            info.state("the rows in their order", Retention::keys("every current row of its input".into()))
         };
         let consistency = builder.consistency;
         rows.hold(window);
-        let stream = rows.extend(builder, info, &output, window, move |node, core| {
-            ChangingOver::new(&plan, window, consistency, node, core)
-        })?;
+        let stream = rows.extend(builder, info, &output, window, StreamOp::ChangingOver { plan, window, consistency })?;
         if window.is_none() {
             expiry::apply(builder, &rows.by.keys, Kept::Changing)?;
         }
@@ -123,13 +123,12 @@ fn stage(
         rows.hold(None);
     }
     let bound = match plan.range_back() {
-        Some(_) => StateBound::Watermark("a partition is forgotten when its frames have passed its last row".into()),
+        Some(_) => Retention::watermark("a partition is forgotten when its frames have passed its last row".into()),
         None if are_of_fixed_size => rows.bound("one set of frames"),
-        None => StateBound::Keys(format!("every different value{}", rows.for_each())),
+        None => Retention::keys(format!("every different value{}", rows.for_each())),
     };
-    let info =
-        NodeInfo::new("RunningOver").notes(&details).shown(&texts).state("accumulators, and the rows of sliding frames", bound);
-    let stream = rows.extend(builder, info, &output, None, move |node, core| RunningOver::new(&plan, clock, node, core))?;
+    let info = NodeInfo::default().notes(&details).shown(&texts).state("accumulators, and the rows of sliding frames", bound);
+    let stream = rows.extend(builder, info, &output, None, StreamOp::RunningOver { plan, clock })?;
     if may_expire {
         expiry::apply(builder, &rows.by.keys, if are_of_fixed_size { Kept::Fixed } else { Kept::Growing })?;
     }

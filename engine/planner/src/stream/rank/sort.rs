@@ -5,13 +5,13 @@ use datafusion::logical_expr::{LogicalPlan, Sort};
 use super::bound::BoundedRank;
 use super::{Partitioned, input, narrowed, replay};
 use crate::error::{Code, Result};
-use crate::explain::NodeInfo;
 use crate::expr::plans::peel;
-use crate::operators::rank::FinalSort;
-use crate::runtime::graph::Role;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
-use crate::stream::properties::{StateBound, Stream};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::Stream;
 
 pub(crate) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &Emission) -> Result<Stream> {
     // `FETCH … WITH TIES`: as with LIMIT, the order selects the rows.
@@ -61,17 +61,16 @@ fn sorted(
 impl Partitioned {
     /// Whether all sources of the stream are bounded.
     pub(crate) fn is_bounded(&self, builder: &Builder<'_>) -> bool {
-        let goes_on = |at: usize| matches!(&builder.graph.nodes[at].role, Role::Source(spec) if !spec.source.is_bounded());
-        !builder.upstream(self.stream.node, |_| true).into_iter().any(goes_on)
+        builder.plan.upstream(self.stream.node, |_| true).filter_map(|node| node.op.source()).all(|spec| spec.source.is_bounded())
     }
 
     /// Sorts a bounded stream. Downstream, rows arrive in sorted order.
     pub(crate) fn sort_in_the_end(&mut self, builder: &mut Builder<'_>) -> Result<()> {
-        let bound = StateBound::Keys("every current row of its input".into());
-        let info = NodeInfo::new("FinalSort").detail("emits when the input has ended").state("the rows in their order", bound);
+        let bound = Retention::keys("every current row of its input".into());
+        let info = NodeInfo::default().detail("emits when the input has ended").state("the rows in their order", bound);
         let (by, consistency) = (self.by.clone(), builder.consistency);
         self.hold(None);
-        self.stream = self.extend(builder, info, &self.by.input, None, move |node, _| FinalSort::new(&by, consistency, node))?;
+        self.stream = self.extend(builder, info, &self.by.input, None, StreamOp::FinalSort { by, consistency })?;
         self.by.order.clear();
         self.is_routed = true;
         Ok(())

@@ -7,14 +7,16 @@ use datafusion::logical_expr::{FetchType, Limit, LogicalPlan, SkipType, Window, 
 use super::bound::BoundedRank;
 use super::{Partitioned, input, narrowed, replay};
 use crate::error::{Code, Result};
-use crate::explain::NodeInfo;
 use crate::expr::plans::peel;
 use crate::expr::{column_at, plain_column};
-use crate::operators::rank::{FirstRows, RANKS_MAX, RankFunction, Ranks, Ties, TopN, TopNPlan};
+use crate::operators::rank::{RANKS_MAX, RankFunction, Ranks, Ties, TopNPlan};
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::expiry::{self, Kept};
-use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::temporal_filter;
 
 /// The Top-Ns of a job, so that each is planned once.
@@ -25,13 +27,14 @@ const FIRST: Ranks = Ranks { function: RankFunction::RowNumber, from: 1, to: 1, 
 /// Plans a filter that bounds a rank, with the projection above it; `None` if the plan is something else.
 pub(crate) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<Option<Stream>> {
     let Some(BoundedRank { window, call, ranks, between, rest, above }) = BoundedRank::of(plan) else { return Ok(None) };
-    let key = (window.clone(), ranks, builder.late.written(emission), builder.derives_bounds);
+    let key = (window.clone(), ranks, builder.late.written(emission), builder.is_retry);
     let stream = match builder.top_ns.get(&key) {
         // Each statement needs its own path for late rows.
         Some(stream) if !key.2.wants_late => stream.clone(),
         _ => {
             let (stream, wants_late) = input(builder, &window.input, emission)?;
-            let mut rows = Partitioned::with_window_end(builder, stream, &call.params.partition_by, &call.params.order_by)?;
+            let mut rows =
+                Partitioned::with_window_end(builder, stream, &call.params.partition_by, &call.params.order_by, emission)?;
             rows.wants_late = wants_late;
             top_n(builder, rows, ranks, emission)?
         }
@@ -133,9 +136,9 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         if let Some(clock) = sorted_by {
             rows.sort_by_time(builder, clock)?;
         }
-        let (by, info) = (rows.by.clone(), info("FirstRows", ranks).state("how many rows have come", rows.bound("one number")));
-        let info = NodeInfo { rows_max: by.keys.is_empty().then(|| ranks.to - ranks.from + 1), ..info };
-        rows.extend(builder, info, &output, None, move |node, _| FirstRows::new(&by, ranks, node))?
+        let (by, info) = (rows.by.clone(), info(ranks).state("how many rows have come", rows.bound("one number")));
+
+        rows.extend(builder, info, &output, None, StreamOp::FirstRows { by, ranks })?
     } else {
         let ties = match time.filter(|_| is_numbered) {
             Some(options) if options.descending => Ties::Newest,
@@ -143,26 +146,25 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             None => Ties::ByRow,
         };
         let bound = match window {
-            Some(_) => StateBound::Watermark("a window is forgotten when the watermark passes its end".into()),
-            None if !append_only => StateBound::Keys("every current row of its input".into()),
-            None if !is_numbered => StateBound::Keys(format!("all rows up to rank {}{}", ranks.to, rows.for_each())),
+            Some(_) => Retention::watermark("a window is forgotten when the watermark passes its end".into()),
+            None if !append_only => Retention::keys("every current row of its input".into()),
+            None if !is_numbered => Retention::keys(format!("all rows up to rank {}{}", ranks.to, rows.for_each())),
             None if ranks.to == 1 => rows.bound("one row"),
             None => rows.bound(&format!("{} rows", ranks.to)),
         };
         let kept = if append_only { "the best rows" } else { "the best rows, and the others to replace them" };
-        let has_window_value = rows.by.keys.iter().any(|key| matches!(rows.stream.roles[*key], TimeRole::Window(_)));
-        let name = match window {
-            // Checkpoints identify state by this name, and the same query has other state without derived bounds.
-            Some(_) if builder.derives_bounds && has_window_value => "WindowTopN",
-            _ if deduplicates => "Deduplicate",
-            _ => "TopN",
+        let op = match window {
+            // Checkpoints identify state by the operator's name, and the same query has other state without the implied window.
+            Some(_) if rows.has_implied_window => StreamOp::WindowTopN,
+            _ if deduplicates => StreamOp::Deduplicate,
+            _ => StreamOp::TopN,
         };
-        let info = info(name, ranks).state(kept, bound);
-        let info = if window.is_some() { info.detail("emits on window close") } else { info.kind(ChangeKind::Retract) };
+        let info = info(ranks).state(kept, bound);
+        let info = if window.is_some() { info.detail("emits on window close") } else { info.changes(ChangeKind::Retract) };
         let plan = TopNPlan { by: rows.by.clone(), ranks, ties, append_only, window, consistency: builder.consistency };
         // The last row by event time is emitted when it arrives, so its time remains event time, as in a changelog.
         rows.hold(window.or_else(|| (deduplicates && ties == Ties::Newest).then(|| rows.clock(rows.by.order[0].0))?));
-        rows.extend(builder, info, &output, window, move |node, _| TopN::new(&plan, node))?
+        rows.extend(builder, info, &output, window, op(plan))?
     };
     if window.is_none() {
         let kept = match (append_only, is_numbered) {
@@ -182,7 +184,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
     Ok(stream)
 }
 
-fn info(kind: &'static str, ranks: Ranks) -> NodeInfo {
+fn info(ranks: Ranks) -> NodeInfo {
     let function = match ranks.function {
         RankFunction::RowNumber => "row_number()",
         RankFunction::Rank => "rank()",
@@ -194,5 +196,5 @@ fn info(kind: &'static str, ranks: Ranks) -> NodeInfo {
         (1, to) => format!("{function} <= {to}"),
         (from, to) => format!("{function} BETWEEN {from} AND {to}"),
     };
-    NodeInfo::new(kind).detail(detail).shown(ranks.are_shown.then(|| function.to_owned()).as_slice())
+    NodeInfo::default().detail(detail).shown(ranks.are_shown.then(|| function.to_owned()).as_slice())
 }

@@ -12,24 +12,28 @@ use crate::bind::join_marker::invalid;
 use crate::catalog::ColumnSource;
 use crate::compile::LogicalStep;
 use crate::error::{Code, Diagnostic, Result};
-use crate::explain::NodeInfo;
 use crate::expr::clock::is_proctime;
 use crate::expr::plans;
 use crate::ids::NodeId;
-use crate::operators::time_join::{AsOfJoin, AsOfPlan, Clock, Direction, Untimed, Versions};
-use crate::operators::{Operator, PORT_MAIN};
+use crate::operators::PORT_MAIN;
+use crate::operators::time_join::{AsOfPlan, Clock, Direction, Versions};
 use crate::optimize::time_join::{Kind, TimeJoin};
-use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::runtime::graph::Route;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::join::ttl::hinted_us;
-use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::op::AsOfOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::rank::top_n;
 use crate::stream::temporal_filter::has_present;
 
 /// How a left row finds its right row.
 struct Pick {
-    operator: &'static str,
+    operator: fn(AsOfOp) -> StreamOp,
     /// The time column of each side; `None`: by processing time.
     times: Option<[usize; 2]>,
     direction: Direction,
@@ -38,7 +42,7 @@ struct Pick {
     /// The first of the right side's steps that filters versions.
     first_filter: Option<usize>,
     /// For EXPLAIN.
-    told: String,
+    description: String,
 }
 
 /// Plans any [`TimeJoin`].
@@ -51,7 +55,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
     let is_now =
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
-    let nodes_before = builder.graph.nodes.len();
+    let nodes_before = builder.plan.nodes.len();
     let (mut join, mut versions) = (join.clone(), None);
     if join.kind == Kind::Temporal && !is_processing {
         if let Some(right) = versioned::inline_streams(builder, &join.right).map_err(|e| builder.refuse(&e))? {
@@ -98,14 +102,14 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
         let hint = "for a changing table, use JOIN … FOR SYSTEM_TIME AS OF";
         return Err(invalid("the right side of an ASOF join or a probe must be append-only", hint));
     }
-    let pick = |operator, times, direction, offsets_us, told| Pick {
+    let pick = |operator: fn(AsOfOp) -> StreamOp, times, direction, offsets_us, description| Pick {
         operator,
         times: Some(times),
         direction,
         offsets_us,
         versions: Versions::Events,
         first_filter: None,
-        told,
+        description,
     };
     let named = |left: usize, right: usize| {
         Some([
@@ -120,16 +124,16 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
                 (Some(least_us), None, true) => (Direction::Forward, least_us, "first"),
                 _ => return None,
             };
-            let told = format!("the {which} right row with {}", sides.spell(comparison));
-            Some(pick("AsOfJoin", bounds.times, direction, vec![offset_us], told))
+            let description = format!("the {which} right row with {}", sides.spell(comparison));
+            Some(pick(StreamOp::AsOfJoin, bounds.times, direction, vec![offset_us], description))
         }),
         (Kind::Nearest, []) => named(0, 1)
             .or(named(1, 0))
-            .map(|times| pick("AsOfJoin", times, Direction::Nearest, vec![0], "the nearest right row".into())),
+            .map(|times| pick(StreamOp::AsOfJoin, times, Direction::Nearest, vec![0], "the nearest right row".into())),
         (Kind::Probe(offsets_us), []) => named(0, 1).map(|times| {
             let (first, last) = (length(offsets_us[0]), length(offsets_us[offsets_us.len() - 1]));
-            let told = format!("the last right row at {} offsets from {first} to {last}", offsets_us.len());
-            pick("TemporalProbe", times, Direction::Backward, offsets_us.clone(), told)
+            let description = format!("the last right row at {} offsets from {first} to {last}", offsets_us.len());
+            pick(StreamOp::TemporalProbe, times, Direction::Backward, offsets_us.clone(), description)
         }),
         _ => None,
     };
@@ -212,15 +216,15 @@ fn version(
             sides.residual.push(left.eq(right))
         }
     }
-    let told = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
+    let description = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
     Ok(Pick {
-        operator: "TemporalJoin",
+        operator: StreamOp::TemporalJoin,
         times,
         direction: Direction::Backward,
         offsets_us: vec![0],
         versions,
         first_filter,
-        told,
+        description,
     })
 }
 
@@ -228,9 +232,9 @@ fn version(
 fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) -> Option<NodeId> {
     let (table, name) = origin(&join.right, time)?;
     let column = builder.tables.planned.get(table)?.def.columns.iter().find(|column| column.field.name() == name)?;
-    let node = right.node.0 as usize;
-    (builder.infos[node].kind == "UpsertNormalize" && matches!(column.source, ColumnSource::Metadata { .. }))
-        .then(|| builder.graph.nodes[node].inputs[0].from)
+    let node = &builder.plan[right.node];
+    (matches!(node.op, StreamOp::UpsertNormalize { .. }) && matches!(column.source, ColumnSource::Metadata { .. }))
+        .then(|| node.inputs[0].from)
 }
 
 fn no_time(subject: &str) -> Diagnostic {
@@ -253,7 +257,7 @@ fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i
 }
 
 fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, emission: &Emission) -> Result<Stream> {
-    let Pick { operator, times, direction, offsets_us, versions, first_filter, told } = pick;
+    let Pick { operator, times, direction, offsets_us, versions, first_filter, description } = pick;
     let slack_us = times.map_or(Ok(0), |times| slack_us(builder, sides, times))?;
     let (left, left_edge) = sides.place(builder, 0, times.map(|[left, _]| left))?;
     let right_time = times.map(|[_, right]| right);
@@ -263,13 +267,12 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
     };
     let filter = first_filter.map(|_| right.width);
     if times.is_none() {
-        let info = NodeInfo::new("Untimed").kind(sides.streams[1].kind).detail("nobody waits for its watermark");
-        let factory: OperatorFactory = Arc::new(|_| Ok(Box::new(Untimed) as Box<dyn Operator>));
-        let edge = Input { route: Route::Local, ..right_edge };
-        (right_edge.from, right_edge.port) =
-            (builder.operator("Untimed", factory, vec![edge], right.schema.clone(), info), PORT_MAIN);
+        let info = NodeInfo::default().changes(sides.streams[1].kind).detail("nobody waits for its watermark");
+
+        let edge = Edge { route: Route::Local, ..right_edge };
+        (right_edge.from, right_edge.port) = (builder.add(StreamOp::Untimed, vec![edge], right.schema.clone(), info), PORT_MAIN);
     }
-    let (node, kind) = (NodeId(builder.graph.nodes.len() as u32), join.join_type());
+    let (node, kind) = (builder.plan.next_id(), join.join_type());
     let schema = output(builder, &join.schema, [&left, &right], kind)?;
     let plan = AsOfPlan {
         direction,
@@ -284,14 +287,13 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         output: schema.inner().clone(),
         inputs: [left, right],
     };
-    AsOfJoin::new(&plan, node)?;
     let bound = match direction {
-        Direction::Backward if sides.keys.is_empty() => StateBound::Watermark("one right row stays".into()),
-        Direction::Backward => StateBound::Keys("the newest right row of each key stays".into()),
-        Direction::Forward => StateBound::Keys("a left row stays until its key has a later right row".into()),
-        Direction::Nearest => StateBound::Keys("the newest right row of each key stays, and left rows whose key has none".into()),
+        Direction::Backward if sides.keys.is_empty() => Retention::watermark("one right row stays".into()),
+        Direction::Backward => Retention::keys("the newest right row of each key stays".into()),
+        Direction::Forward => Retention::keys("a left row stays until its key has a later right row".into()),
+        Direction::Nearest => Retention::keys("the newest right row of each key stays, and left rows whose key has none".into()),
     };
-    let info = sides.info(operator, kind).detail(told);
+    let info = sides.info(kind).detail(description);
     let (info, roles) = match times {
         Some([left, right]) => {
             let mut time = format!("{}, {}", sides.name(0, left), sides.name(1, right));
@@ -304,8 +306,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         }
         None => (info.time("processing time").state("rows of the running epoch", bound), sides.streams[0].roles.clone()),
     };
-    let factory: OperatorFactory =
-        Arc::new(move |_| Ok(Box::new(AsOfJoin::new(&plan, node)?.with_filter(filter)) as Box<dyn Operator>));
-    builder.operator(operator, factory, vec![left_edge, right_edge], schema.inner().clone(), info);
+
+    builder.add(operator(AsOfOp { plan, filter }), vec![left_edge, right_edge], schema.inner().clone(), info);
     Ok(behind(builder, node, schema, roles, sides.shown(kind)))
 }

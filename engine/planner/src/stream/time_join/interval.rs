@@ -1,7 +1,5 @@
 //! Finds interval joins among plain ones.
 
-use std::sync::Arc;
-
 use datafusion::common::NullEquality;
 use datafusion::logical_expr::{Expr, Join};
 
@@ -9,13 +7,12 @@ use super::bounds::Bounds;
 use super::length;
 use super::sides::{Sides, behind, clock_of, is_padded, late_rows, output, position, roles_behind, shown_sides};
 use crate::error::Result;
-use crate::ids::NodeId;
-use crate::operators::Operator;
-use crate::operators::time_join::{Clock, IntervalJoin, IntervalPlan};
-use crate::runtime::graph::OperatorFactory;
+use crate::operators::time_join::{Clock, IntervalPlan};
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
-use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::op::StreamOp;
+use crate::stream::plan::Retention;
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 
 /// Plans `join` if its inputs are append-only and it bounds the distance of a time column of each in both directions.
 pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) -> Result<Option<Stream>> {
@@ -27,8 +24,13 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let Ok(mut sides) = Sides::new(builder, streams, join.filter.as_ref()) else { return Ok(None) };
     sides.keys = join.on.iter().map(|(left, right)| [left.clone(), right.clone()]).collect();
     sides.nulls_match = join.null_equality == NullEquality::NullEqualsNull;
-    let interval = narrowest(&sides, builder.derives_bounds);
-    let Some(Interval { times, least_us, most_us, clock, slack_us }) = interval.filter(|_| !is_window_join(&sides)) else {
+    if is_window_join(&sides) {
+        return Ok(None);
+    }
+    let (explicit, implied) = (narrowest(&sides, false), narrowest(&sides, true));
+    let is_implied =
+        implied != explicit && builder.uses_implied_bound(explicit.is_none() && !crate::stream::join::ttl::is_hinted(join));
+    let Some(Interval { times, least_us, most_us, clock, slack_us }) = (if is_implied { implied } else { explicit }) else {
         return Ok(None);
     };
     let width = sides.width(0);
@@ -37,7 +39,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         .retain(|part| !Bounds::of(part, &sides.pairs, width).is_some_and(|bounds| bounds.are_exact && bounds.times == times));
     let ((left, left_edge), (right, right_edge)) =
         (sides.place(builder, 0, Some(times[0]))?, sides.place(builder, 1, Some(times[1]))?);
-    let (node, kind) = (NodeId(builder.graph.nodes.len() as u32), join.join_type);
+    let (node, kind) = (builder.plan.next_id(), join.join_type);
     let schema = output(builder, &join.schema, [&left, &right], kind)?;
     let plan = IntervalPlan {
         kind,
@@ -49,14 +51,13 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         output: schema.inner().clone(),
         inputs: [left, right],
     };
-    IntervalJoin::new(&plan, node)?;
     let (by, delay) = match clock {
         Clock::Event => ("both watermarks are", format!("holds the watermark back by {}", length(plan.delay_us()))),
         Clock::Processing => ("the clock is", "processing time".to_owned()),
     };
     let [left_kept, right_kept] = [0, 1].map(|side| length(plan.reach_us(side)));
     let info = sides
-        .info("IntervalJoin", kind)
+        .info(kind)
         .time(format!(
             "{} - {} from {} to {} ({delay})",
             sides.name(1, times[1]),
@@ -66,15 +67,16 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         ))
         .state(
             "rows of both sides",
-            StateBound::Watermark(format!("a left row expires when {by} {left_kept} past it, a right row at {right_kept}")),
+            Retention::watermark(format!("a left row expires when {by} {left_kept} past it, a right row at {right_kept}")),
         );
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(IntervalJoin::new(&plan, node)?) as Box<dyn Operator>));
-    builder.operator("IntervalJoin", factory, vec![left_edge, right_edge], schema.inner().clone(), info);
+
+    builder.add(StreamOp::IntervalJoin(plan), vec![left_edge, right_edge], schema.inner().clone(), info);
     let roles =
         shown_sides(kind).iter().flat_map(|side| roles_behind(&sides.streams[*side], Some(times[*side]), is_padded(kind, *side)));
     Ok(Some(behind(builder, node, schema, roles.collect(), sides.shown(kind))))
 }
 
+#[derive(PartialEq)]
 struct Interval {
     times: [usize; 2],
     least_us: i64,
@@ -84,14 +86,14 @@ struct Interval {
 }
 
 /// Of the pairs of time columns that are bounded in both directions, the one that needs the least state.
-fn narrowest(sides: &Sides, derives_bounds: bool) -> Option<Interval> {
+fn narrowest(sides: &Sides, with_implied: bool) -> Option<Interval> {
     let bounds_of = |part: &Expr| {
         let (pairs, width) = (&sides.pairs, sides.width(0));
-        Bounds::of(part, pairs, width).or_else(|| Bounds::of_seconds(part, pairs, width).filter(|_| derives_bounds))
+        Bounds::of(part, pairs, width).or_else(|| Bounds::of_seconds(part, pairs, width).filter(|_| with_implied))
     };
     let clock_of = |role: TimeRole| match role {
         // A window's start is at most its length below the watermark.
-        TimeRole::WindowStart(id) if derives_bounds && !id.is_processing => Some((Clock::Event, id.length_us?)),
+        TimeRole::WindowStart(id) if with_implied && !id.is_processing => Some((Clock::Event, id.length_us?)),
         _ => clock_of(role),
     };
     let equalities: Vec<Expr> =

@@ -1,6 +1,5 @@
 //! Plans lookup joins and broadcast joins. Their table is planned like any source, then taken out of the graph and given to the operator.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use datafusion::logical_expr::Expr;
@@ -12,17 +11,20 @@ use crate::compile::compile;
 use crate::connect::lookup::{Caching, LookupOptions};
 use crate::connect::{Options, SourceRef, table_options};
 use crate::error::{Code, Result};
-use crate::explain::NodeInfo;
-use crate::ids::NodeId;
+use crate::operators::RowPolicy;
 use crate::operators::chain::FusedChain;
-use crate::operators::lookup::{Access, Deferral, DeferredLookup, LookupJoin, LookupPlan, Retractions, TableRows, WholeTable};
+use crate::operators::lookup::{Access, Deferral, LookupPlan, Retractions, TableRows, WholeTable};
 use crate::operators::time_join::JoinInput;
-use crate::operators::{Operator, RowPolicy};
 use crate::optimize::time_join::{Kind, TimeJoin};
-use crate::runtime::graph::{OperatorFactory, Role, Route};
+use crate::runtime::graph::Route;
 use crate::settings::OnError;
 use crate::stream::builder::Builder;
-use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::op::LookupOp;
+use crate::stream::op::StreamOp;
+use crate::stream::plan::NodeInfo;
+use crate::stream::plan::Retention;
+use crate::stream::plan::StateBound;
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 
 /// A database that can't be queried by the join's key is copied. Without reloads, the copy would stay stale.
 const DEFAULT_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,9 +33,9 @@ const DEFAULT_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// that side.
 pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, nodes_before: usize) -> Result<Option<Stream>> {
     let (stream, keys) = sides.with_keys(builder, 1)?;
-    let node = builder.graph.nodes[stream.node.0 as usize].clone();
-    let (Role::Source(spec), None) = (node.role, &stream.window) else { return Ok(None) };
-    let (name, is_broadcast) = (node.name, join.kind == Kind::Broadcast);
+    let node = &builder.plan[stream.node];
+    let (Some(spec), None) = (node.op.source(), &stream.window) else { return Ok(None) };
+    let (name, is_broadcast) = (node.name.clone(), join.kind == Kind::Broadcast);
     let (asked, columns) = asked_keys(join, sides, &spec.source);
     let by_key = if columns.is_empty() || is_broadcast { None } else { spec.source.lookup(&columns)? };
     // A source that follows checkpoints belongs to a run, and can't be opened separately.
@@ -57,9 +59,9 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         builder.remove_last_source();
     }
     let (left, mut edge) = sides.place(builder, 0, None)?;
-    let size = StateBound::Fixed(format!("at most {} bytes, in no checkpoint", options.bytes_max));
-    let operator = if is_broadcast { "BroadcastJoin" } else { "LookupJoin" };
-    let info = sides.info(operator, join.join_type()).kind(sides.streams[0].kind);
+    let size = Retention::fixed(format!("at most {} bytes, in no checkpoint", options.bytes_max));
+    let operator = if is_broadcast { StreamOp::BroadcastJoin } else { StreamOp::LookupJoin };
+    let info = sides.info(join.join_type()).changes(sides.streams[0].kind);
     let (access, mut info) = match (by_key, options.cache) {
         (Some(table), Caching::None | Caching::Partial(_)) => {
             let found = JoinInput { schema: spec.source.schema(), width: 0, keys: columns, nulls_match: false, time: None };
@@ -87,8 +89,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
                 "use a regular JOIN with the BROADCAST hint",
             ));
         }
-        let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
-        info = info.state(cache + "what each left row got", StateBound::Keys("until that row is retracted".into()));
+        let cache = info.text.state.take().map_or(String::new(), |cache| cache + ", and ");
+        info = info.state(cache + "what each left row got", Retention::keys("until that row is retracted".into()));
         // A retraction has a processing time of its own.
         let repeated = (0..left.width).filter(|at| sides.streams[0].roles[*at] != TimeRole::Processing);
         Retractions::Pinned(repeated.collect(), builder.consistency)
@@ -110,18 +112,13 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         info = deferred(info, deferral);
     }
-    let (node, output) = (NodeId(builder.graph.nodes.len() as u32), schema.inner().clone());
+    let (node, output) = (builder.plan.next_id(), schema.inner().clone());
     let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
-    let factory: OperatorFactory = Arc::new(move |_| {
-        Ok(match deferral {
-            Some(deferral) => Box::new(DeferredLookup::new(&plan, deferral, node)?) as Box<dyn Operator>,
-            None => Box::new(LookupJoin::new(&plan, node)?),
-        })
-    });
-    builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
+
+    builder.add(operator(LookupOp { plan, deferral }), vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
     // Rows of two tables meet here, so the left one's `on_error` no longer applies.
-    builder.judged_as.remove(&node);
-    builder.graph.nodes[node.0 as usize].policy = builder.policy;
+    builder.policy_tables.remove(&node);
+    builder.plan[node].policy = builder.policy;
     Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
 }
 
@@ -137,10 +134,10 @@ fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
     if deferral.attempts_max > 1 {
         info = info.detail(format!("asks {} times for a key without rows, {:?} apart", deferral.attempts_max, deferral.delay));
     }
-    let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
-    let size = if let StateBound::Fixed(size) = &info.bound { format!("{size}; ") } else { String::new() };
+    let cache = info.text.state.take().map_or(String::new(), |cache| cache + ", and ");
+    let size = if info.bound == StateBound::Fixed { format!("{}; ", info.text.retention) } else { String::new() };
     info.detail(if deferral.is_ordered { "rows keep their order" } else { "rows come out as they are answered" })
-        .state(cache + "rows that wait for an answer", StateBound::Fixed(format!("{size}{} rows a core", deferral.rows_max)))
+        .state(cache + "rows that wait for an answer", Retention::fixed(format!("{size}{} rows a core", deferral.rows_max)))
 }
 
 /// The keys of the join that are columns of the source, and these columns.

@@ -13,12 +13,13 @@ use crate::bind::context::{Leaf, LeafKind};
 use crate::bind::join_marker;
 use crate::compile::{LogicalStep, compile};
 use crate::error::Result;
-use crate::explain::NodeInfo;
 use crate::expr::{column_at, plain_column};
 use crate::ids::NodeId;
 use crate::operators::time_join::{Clock, Condition, JoinInput, LateRows};
-use crate::runtime::graph::{Input, Route};
+use crate::runtime::graph::Route;
 use crate::stream::builder::{Builder, with_types};
+use crate::stream::plan::Edge;
+use crate::stream::plan::NodeInfo;
 use crate::stream::properties::{Stream, TimeRole};
 use crate::stream::sql_text::{Names, spell};
 
@@ -145,11 +146,11 @@ impl Sides {
     }
 
     /// The EXPLAIN details common to all joins.
-    pub(crate) fn info(&self, operator: &'static str, kind: JoinType) -> NodeInfo {
+    pub(crate) fn info(&self, kind: JoinType) -> NodeInfo {
         let keys = self.keys.iter().map(|[left, right]| format!("{} = {}", self.spell(left), self.spell(right)));
         let kind = kind.to_string().to_lowercase().replace("left", "left ").replace("right", "right ");
         let filters: Vec<String> = self.residual.iter().map(|part| format!("filter {}", self.spell(part))).collect();
-        NodeInfo::new(operator).detail(format!("{} join", kind.trim_end())).notes(&filters).keys(keys.collect())
+        NodeInfo::default().detail(format!("{} join", kind.trim_end())).notes(&filters).keys(keys.collect())
     }
 
     /// Appends a side's computed keys to its columns. Also returns the key indexes.
@@ -172,13 +173,13 @@ impl Sides {
     }
 
     /// Adds the nodes of a side. The edge routes each row to the core of its key.
-    pub(crate) fn place(&self, builder: &mut Builder<'_>, side: usize, time: Option<usize>) -> Result<(JoinInput, Input)> {
+    pub(crate) fn place(&self, builder: &mut Builder<'_>, side: usize, time: Option<usize>) -> Result<(JoinInput, Edge)> {
         let (stream, keys) = self.with_keys(builder, side)?;
         let placed = builder.materialize(stream)?;
         let route = if keys.is_empty() { Route::Single } else { Route::Hash(keys.clone()) };
         let input =
             JoinInput { schema: placed.base.inner().clone(), width: self.width(side), keys, nulls_match: self.nulls_match, time };
-        Ok((input, Input { from: placed.node, port: placed.port, route }))
+        Ok((input, Edge { from: placed.node, port: placed.port, route }))
     }
 
     pub(crate) fn condition(&self, builder: &Builder<'_>, inputs: [&JoinInput; 2]) -> Result<Option<Condition>> {
@@ -246,10 +247,10 @@ pub(crate) fn behind(
     shown: Vec<String>,
 ) -> Stream {
     roles.resize(schema.fields().len(), TimeRole::None);
-    let info = &mut builder.infos[node.0 as usize];
+    let added = &mut builder.plan[node];
     let has_watermark = roles.iter().any(|role| !matches!(role, TimeRole::None | TimeRole::Processing));
-    let mut stream = Stream::behind(node, schema, roles, info.changes, has_watermark);
+    let mut stream = Stream::behind(node, schema, roles, added.changes, has_watermark);
     stream.shown.splice(..shown.len(), shown);
-    info.shown.clone_from(&stream.shown);
+    added.text.shown.clone_from(&stream.shown);
     stream
 }

@@ -16,8 +16,8 @@ use crate::error::Result;
 use crate::expr::clock::is_proctime;
 use crate::expr::{column_at, plain_column};
 use crate::operators::time_join::JoinInput;
-use crate::runtime::graph::Input;
 use crate::stream::builder::Builder;
+use crate::stream::plan::Edge;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 
 /// The column that is true for a version that passes all filters.
@@ -59,7 +59,7 @@ pub(crate) fn place_filtered(
     sides: &Sides,
     first_filter: usize,
     time: Option<usize>,
-) -> Result<(JoinInput, Input)> {
+) -> Result<(JoinInput, Edge)> {
     let mut marked = sides.clone();
     filters_to_column(&mut marked.streams[1], first_filter).map_err(|e| builder.refuse(&e))?;
     let (input, edge) = marked.place(builder, 1, time)?;

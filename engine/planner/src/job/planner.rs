@@ -1,0 +1,204 @@
+//! The entry point for planning a job.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use super::{JobPlan, statements};
+use crate::connect::{Connectors, Secrets};
+use crate::diagnostics::trace::Trace;
+use crate::error::{Code, Diagnostic, Diagnostics};
+use crate::runtime::panicked;
+use crate::settings::definition::definition;
+use crate::settings::edition::Edition;
+use crate::settings::version::PlanVersion;
+use crate::stream::program::{Program, WrapSource};
+
+/// The planner thread's stack size; only the used part takes memory. A long `a OR b OR c …` is a deep tree, and trees are walked
+/// by recursion.
+const PLANNING_STACK_BYTES: usize = 512 << 20;
+
+/// Plans jobs. It holds all inputs other than the SQL: `Planner::new().cores(4).plan(sql)`.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Planner {
+    pub(crate) variables: BTreeMap<String, String>,
+    pub(crate) secrets: Secrets,
+    pub(crate) config: BTreeMap<String, String>,
+    pub(crate) cores: usize,
+    pub(crate) collect_results: bool,
+    pub(crate) connectors: Connectors,
+    pub(crate) edition: Edition,
+    pub(crate) version: Option<PlanVersion>,
+    pub(crate) wrap_source: Option<Arc<WrapSource>>,
+    program: Option<Arc<dyn Program + Send>>,
+}
+
+impl Planner {
+    /// A planner for one core, with the built-in connectors and the newest edition and plan version.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the values for `${name}` in the SQL.
+    #[must_use]
+    pub fn variables(mut self, variables: BTreeMap<String, String>) -> Self {
+        self.variables = variables;
+        self
+    }
+
+    /// Sets the values for `SECRET 'name'` in WITH clauses.
+    #[must_use]
+    pub fn secrets(mut self, secrets: Secrets) -> Self {
+        self.secrets = secrets;
+        self
+    }
+
+    /// Sets [settings](crate::plan::SETTINGS); `SET` in the SQL takes precedence.
+    #[must_use]
+    pub fn config(mut self, config: BTreeMap<String, String>) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Sets one variable.
+    #[must_use]
+    pub fn variable(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.variables.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets one setting.
+    #[must_use]
+    pub fn setting(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.config.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets the number of cores that the job will run on; 0 counts as 1.
+    #[must_use]
+    pub fn cores(mut self, cores: usize) -> Self {
+        self.cores = cores;
+        self
+    }
+
+    /// Makes bare queries collect their rows in [`JobPlan::results`] instead of printing them.
+    #[must_use]
+    pub fn collect_results(mut self, collect_results: bool) -> Self {
+        self.collect_results = collect_results;
+        self
+    }
+
+    /// Sets the available connectors and formats.
+    #[must_use]
+    pub fn connectors(mut self, connectors: Connectors) -> Self {
+        self.connectors = connectors;
+        self
+    }
+
+    /// Plans with the types and values of an edition.
+    #[must_use]
+    pub fn edition(mut self, edition: Edition) -> Self {
+        self.edition = edition;
+        self
+    }
+
+    /// Plans with the rules of a version, unless the job sets `plan.version`.
+    #[must_use]
+    pub fn version(mut self, version: PlanVersion) -> Self {
+        self.version = Some(version);
+        self
+    }
+
+    /// Passes each table's name and source to a function, and reads the source that it returns instead.
+    #[must_use]
+    pub fn wrap_sources(mut self, wrap_sources: Arc<WrapSource>) -> Self {
+        self.wrap_source = Some(wrap_sources);
+        self
+    }
+
+    /// Lets an embedding program feed and read tables itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn program(mut self, program: Arc<dyn Program + Send>) -> Self {
+        self.program = Some(program);
+        self
+    }
+
+    /// Plans a new job. `Err` has all errors that could be found, each with its span in `sql`.
+    pub fn plan(&self, sql: &str) -> Result<JobPlan, Diagnostics> {
+        self.plan_for(self.program.as_deref().map(|program| program as &dyn Program), sql, false).0
+    }
+
+    /// Like [`plan`](Self::plan), and also returns the plan of each query after each pass, as far as planning got.
+    pub fn plan_traced(&self, sql: &str) -> (Result<JobPlan, Diagnostics>, String) {
+        self.plan_for(self.program.as_deref().map(|program| program as &dyn Program), sql, true)
+    }
+
+    /// Plans the job again for checkpoints of an earlier edition or plan version. Returns `None` if there are none, so that `fresh`
+    /// is the plan to run.
+    ///
+    /// `fresh` is the result of [`plan`](Self::plan). `has_checkpoint` tells whether a checkpoint with a
+    /// [definition](JobPlan::definition) exists.
+    pub fn resume(
+        &self,
+        sql: &str,
+        fresh: &JobPlan,
+        has_checkpoint: impl Fn(&str) -> bool,
+    ) -> Result<Option<JobPlan>, Diagnostics> {
+        // Moving to a later version is an edit of the job.
+        if fresh.is_version_set && fresh.version > PlanVersion::FIRST {
+            return Ok(None);
+        }
+        let definition = self.definition(Edition::First, PlanVersion::FIRST, sql);
+        if has_checkpoint(&definition) {
+            // Without state, nothing needs the old types.
+            let edition = if fresh.keeps_state() { Edition::First } else { fresh.edition };
+            return Ok(Some(JobPlan { definition, ..self.clone().edition(edition).version(PlanVersion::FIRST).plan(sql)? }));
+        }
+        let mut versions = PlanVersion::all().rev().filter(|version| *version <= fresh.version);
+        match versions.find(|version| has_checkpoint(&self.definition(fresh.edition, *version, sql))) {
+            Some(stored) if stored < fresh.version => self.clone().version(stored).plan(sql).map(Some),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    pub(crate) fn definition(&self, edition: Edition, version: PlanVersion, sql: &str) -> String {
+        definition(&self.connectors, edition, Some(version), sql, &self.variables, &self.config)
+    }
+
+    /// Plans on a thread with a deep stack. A panic in a library's planner fails the job, not the process.
+    pub(crate) fn plan_for(
+        &self,
+        program: Option<&dyn Program>,
+        sql: &str,
+        is_traced: bool,
+    ) -> (Result<JobPlan, Diagnostics>, String) {
+        let work = || {
+            let trace = if is_traced { Trace::enabled() } else { Trace::default() };
+            (statements::plan(sql, self, program, &trace), trace.into_text())
+        };
+        let outcome = std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("planning".into()).stack_size(PLANNING_STACK_BYTES);
+            match thread.spawn_scoped(scope, work) {
+                Ok(planning) => planning.join().map_err(|panic| panicked(&*panic)),
+                Err(error) => Err(Diagnostic::new(Code::Internal, format!("cannot start the planner thread: {error}"))),
+            }
+        });
+        let (result, trace) = outcome.unwrap_or_else(|error| (Err(error.into()), String::new()));
+        let redacted =
+            |errors: Diagnostics| Diagnostics(errors.0.into_iter().map(|error| self.secrets.redact_diagnostic(error)).collect());
+        (result.map_err(redacted), trace)
+    }
+}
+
+impl fmt::Debug for Planner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Planner")
+            .field("cores", &self.cores)
+            .field("edition", &self.edition)
+            .field("version", &self.version)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,69 @@
+//! Chooses the plan version of a job.
+
+use std::collections::BTreeMap;
+
+use super::assembly::Assembled;
+use super::{Output, ScriptPlanner};
+use crate::error::{Code, Diagnostic, Span};
+use crate::settings::version::{PlanRule, PlanVersion};
+use crate::stream::plan::StreamPlan;
+
+/// A plan with what is known about its version.
+pub(crate) struct Versioned {
+    pub done: Assembled,
+    /// The earliest version that gives this plan.
+    pub version: PlanVersion,
+    /// The rules of later versions that would change it.
+    pub withheld: Vec<PlanRule>,
+    /// The plan of version 1, if that differs.
+    pub first: Option<StreamPlan>,
+    /// One for each withheld rule.
+    pub warnings: Vec<Diagnostic>,
+}
+
+impl ScriptPlanner<'_> {
+    /// Builds the plan in the requested version, or in the newest.
+    ///
+    /// A job that an earlier release accepted must still run. So if the newest version rejects a job that an earlier one accepts,
+    /// the job gets that version, with a warning.
+    pub(crate) fn assemble_versioned(&self, outputs: &[Output], whole: Span) -> Result<Versioned, Vec<Diagnostic>> {
+        let requested = self.version_setting.or(self.options.version);
+        let wanted = requested.unwrap_or(PlanVersion::NEWEST);
+        self.rules_met.take();
+        let result = self.assemble_in(wanted, outputs, whole);
+        let met = self.rules_met.take();
+        if met.is_empty() {
+            let (withheld, warnings) = (Vec::new(), Vec::new());
+            return result.map(|done| Versioned { done, version: PlanVersion::FIRST, withheld, first: None, warnings });
+        }
+
+        let mut results: BTreeMap<_, _> = PlanVersion::all()
+            .filter(|version| *version != wanted)
+            .map(|version| (version, self.assemble_in(version, outputs, whole)))
+            .collect();
+        results.insert(wanted, result);
+        let plan_of = |version: PlanVersion| results[&version].as_ref().ok().map(|done| &done.plan);
+        let chosen = requested.or_else(|| PlanVersion::all().rev().find(|version| plan_of(*version).is_some())).unwrap_or(wanted);
+        let rejection = results[&wanted].as_ref().err().and_then(|errors| errors.first());
+        let version = PlanVersion::all()
+            .find(|version| plan_of(chosen).is_some() && plan_of(*version) == plan_of(chosen))
+            .unwrap_or(chosen);
+        let withheld: Vec<PlanRule> =
+            met.into_iter().filter(|rule| !chosen.has(*rule) && plan_of(rule.first_version()) != plan_of(chosen)).collect();
+        let warning = |rule: &PlanRule| {
+            let hint = match &rejection {
+                Some(error) => format!("version {wanted} rejects the job: {}", error.message),
+                None => format!(
+                    "SET 'plan.version' = '{}' applies it, but the job then cannot resume from its checkpoints",
+                    rule.first_version()
+                ),
+            };
+            Diagnostic::new(Code::EarlierPlanVersion, format!("the job uses plan version {chosen}, without the rule {rule}"))
+                .hint(hint)
+        };
+        let warnings = withheld.iter().map(warning).collect();
+        let first = plan_of(PlanVersion::FIRST).filter(|_| version != PlanVersion::FIRST).cloned();
+        let done = results.remove(&version).expect("every version was assembled")?;
+        Ok(Versioned { done, version, withheld, first, warnings })
+    }
+}

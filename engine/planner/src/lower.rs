@@ -1,0 +1,127 @@
+//! Stage 6: the stream plan to the runtime's graph. This is the only place that makes operator factories.
+
+use std::sync::Arc;
+
+use crate::error::Result;
+use crate::ids::{CoreId, NodeId};
+use crate::operators::Operator;
+use crate::operators::aggregate::local_distinct::LocalDistinct;
+use crate::operators::aggregate::{DistinctCount, GroupAggregate, LocalAggregate};
+use crate::operators::chain::ChainOperator;
+use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
+use crate::operators::expiry::Expiring;
+use crate::operators::join::{EquiJoin, NetChanges};
+use crate::operators::known_rows::KnownRows;
+use crate::operators::late_inserts::LateInserts;
+use crate::operators::lookup::{DeferredLookup, LookupJoin};
+use crate::operators::materialize::Materialize;
+use crate::operators::over::{ChangingOver, RunningOver};
+use crate::operators::rank::{FinalSort, FirstRows, TimeSort, TopN};
+use crate::operators::session::SessionWindows;
+use crate::operators::temporal_filter::TemporalFilter;
+use crate::operators::time_join::{AsOfJoin, IntervalJoin, Untimed};
+use crate::operators::upsert_normalize::UpsertNormalize;
+use crate::operators::window::{WindowAggregate, WindowAssign};
+use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role};
+use crate::state::TableIds;
+use crate::stream::op::{AsOfOp, GroupOp, LookupOp, StreamOp, values_source};
+use crate::stream::plan::{Edge, StreamNode, StreamPlan};
+
+/// The graph of a plan. Fails if an operator rejects its parameters, such as a key of an unsupported type.
+pub(crate) fn lower(plan: &StreamPlan) -> Result<Graph> {
+    let spec = |(id, node): (NodeId, &StreamNode)| {
+        let role = role(id, node).and_then(|role| wrapped(role, id, node)).map_err(|error| {
+            let span = error.span.or(node.text.statement);
+            error.at(span)
+        })?;
+        let inputs = node.inputs.iter().cloned().map(|Edge { from, port, route }| Input { from, port, route }).collect();
+        Ok(NodeSpec { id, name: node.name.clone(), role, inputs, policy: node.policy, schema: node.schema.clone() })
+    };
+    Ok(Graph { nodes: plan.iter().map(spec).collect::<Result<_>>()? })
+}
+
+fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
+    let schema = node.schema.clone();
+    let table = move |core| TableIds::of(id, core).next();
+    match node.op.clone() {
+        StreamOp::Source(source) => Ok(Role::Source(source.spec)),
+        StreamOp::Values(rows) => Ok(Role::Source(values_source(&rows))),
+        StreamOp::Sink(sink) => Ok(Role::Sink(sink.spec)),
+        StreamOp::Materialize(view) => operator(move |core| Materialize::new(&view, core, &[], table(core))),
+
+        StreamOp::Chain { chain, is_behind_join: true } => operator(move |_| Ok(ChainOperator::behind_join(chain.clone()))),
+        StreamOp::Chain { chain, is_behind_join: false } => operator(move |_| Ok(ChainOperator::new(chain.clone()))),
+        StreamOp::Union => Ok(Role::Union),
+        StreamOp::Unnest(unnest) => operator(move |_| unnest.operator()),
+        StreamOp::WindowAssign { input, time, spec } => operator(move |_| WindowAssign::new(&input, time, spec)),
+        StreamOp::Untimed => operator(|_| Ok(Untimed)),
+
+        StreamOp::UpsertNormalize { key } => operator(move |_| UpsertNormalize::new(id, &schema, &key)),
+        StreamOp::KnownRows => checked(move |_| KnownRows::new(&schema, id)),
+        StreamOp::NetChanges => operator(move |_| NetChanges::new(&schema, id)),
+        StreamOp::EmitEvery { interval_us } => operator(move |core| EmitEvery::new(&schema, interval_us, table(core))),
+        StreamOp::EmitAfterWatermark { time } => operator(move |core| EmitAfterWatermark::new(&schema, time, table(core))),
+        StreamOp::TemporalFilter(plan) => checked(move |_| TemporalFilter::new(&plan, id)),
+
+        StreamOp::GroupAggregate(GroupOp { plan, totals, is_second_phase })
+        | StreamOp::Distinct(GroupOp { plan, totals, is_second_phase }) => {
+            let new = if is_second_phase { GroupAggregate::merging } else { GroupAggregate::new };
+            operator(move |core| new(&plan, id, core)?.with_totals(&totals))
+        }
+        StreamOp::LocalAggregate(plan) => operator(move |core| LocalAggregate::new(&plan, id, core)),
+        StreamOp::LocalDistinct { plan, set } => operator(move |core| LocalDistinct::new(&plan, set, id, core)),
+        StreamOp::DistinctCount { plan, set } => operator(move |core| DistinctCount::new(&plan, set, id, core)),
+        StreamOp::WindowAggregate { plan, combines } => {
+            operator(move |core| Ok(WindowAggregate::new(&plan, id, core)?.combining(combines)))
+        }
+        StreamOp::SessionAssign(plan) | StreamOp::SessionAggregate(plan) => {
+            checked(move |core| SessionWindows::new(&plan, id, core))
+        }
+
+        StreamOp::Join(plan)
+        | StreamOp::CrossJoin(plan)
+        | StreamOp::WindowJoin(plan)
+        | StreamOp::Intersect(plan)
+        | StreamOp::Except(plan) => checked(move |_| EquiJoin::new(&plan, id)),
+        StreamOp::IntervalJoin(plan) => checked(move |_| IntervalJoin::new(&plan, id)),
+        StreamOp::AsOfJoin(AsOfOp { plan, filter })
+        | StreamOp::TemporalProbe(AsOfOp { plan, filter })
+        | StreamOp::TemporalJoin(AsOfOp { plan, filter }) => checked(move |_| Ok(AsOfJoin::new(&plan, id)?.with_filter(filter))),
+        StreamOp::LookupJoin(LookupOp { plan, deferral }) | StreamOp::BroadcastJoin(LookupOp { plan, deferral }) => {
+            match deferral {
+                Some(deferral) => operator(move |_| DeferredLookup::new(&plan, deferral, id)),
+                None => operator(move |_| LookupJoin::new(&plan, id)),
+            }
+        }
+
+        StreamOp::TimeSort { by, clock } => checked(move |_| TimeSort::new(&by, clock, id)),
+        StreamOp::FinalSort { by, consistency } => checked(move |_| FinalSort::new(&by, consistency, id)),
+        StreamOp::FirstRows { by, ranks } => checked(move |_| FirstRows::new(&by, ranks, id)),
+        StreamOp::TopN(plan) | StreamOp::Deduplicate(plan) | StreamOp::WindowTopN(plan) => checked(move |_| TopN::new(&plan, id)),
+        StreamOp::RunningOver { plan, clock } => checked(move |core| RunningOver::new(&plan, clock, id, core)),
+        StreamOp::ChangingOver { plan, window, consistency } => {
+            checked(move |core| ChangingOver::new(&plan, window, consistency, id, core))
+        }
+    }
+}
+
+fn operator<O: Operator + 'static>(make: impl Fn(CoreId) -> Result<O> + Send + Sync + 'static) -> Result<Role> {
+    Ok(Role::Operator(Arc::new(move |core| Ok(Box::new(make(core)?) as Box<dyn Operator>))))
+}
+
+/// Like [`operator`], for a constructor that validates its parameters: it is called once now, so that planning reports the error.
+fn checked<O: Operator + 'static>(make: impl Fn(CoreId) -> Result<O> + Send + Sync + 'static) -> Result<Role> {
+    make(CoreId(0))?;
+    operator(make)
+}
+
+/// Adds the operators that wrap a node's own.
+fn wrapped(role: Role, id: NodeId, node: &StreamNode) -> Result<Role> {
+    let Role::Operator(inner) = &role else { return Ok(role) };
+    let inner: OperatorFactory = inner.clone();
+    match node.expiry.clone() {
+        Some(expiry) => checked(move |core| Expiring::new(inner(core)?, &expiry, id)),
+        None if node.keeps_only_inserts => operator(move |core| Ok(LateInserts(inner(core)?))),
+        None => Ok(role),
+    }
+}

@@ -1,0 +1,85 @@
+//! Plan versions: rules that change a job's operators or state apply only to jobs that started with them.
+//!
+//! To add such a rule, add a line to [`RULES`], raise [`PlanVersion::NEWEST`] unless that version is still unreleased, and ask
+//! [`PlanVersion::has`] where it applies.
+
+use std::fmt;
+
+/// A version of the planner's rules. A job keeps the version with which it wrote its checkpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PlanVersion(u32);
+
+/// A rule that only later plan versions have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum PlanRule {
+    /// A window or interval that a query only implies always bounds its state. Version 1 uses it only for a statement that would
+    /// otherwise be rejected, so there a sink's format can change a join's rows.
+    ImpliedBounds,
+}
+
+/// Each rule in the order of the enum: its name, its first version, and what it does.
+const RULES: &[(&str, u32, &str)] = &[("implied-bounds", 2, "release state by a window or interval that the query only implies")];
+
+/// The setting that selects a version.
+pub(crate) const SETTING: &str = "plan.version";
+
+impl PlanVersion {
+    /// The version of Tiderace 0.1.0, and of checkpoints that record none.
+    pub const FIRST: Self = Self(1);
+    /// The version for new jobs.
+    pub const NEWEST: Self = Self(2);
+
+    /// The version with this number, if there is one.
+    #[must_use]
+    pub fn new(number: u32) -> Option<Self> {
+        Self::all().find(|version| version.0 == number)
+    }
+
+    /// Its number.
+    #[must_use]
+    pub fn number(self) -> u32 {
+        self.0
+    }
+
+    /// Parses the value of the setting.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        text.trim().parse().ok().and_then(Self::new)
+    }
+
+    /// All versions, oldest first.
+    pub(crate) fn all() -> impl DoubleEndedIterator<Item = Self> {
+        (Self::FIRST.0..=Self::NEWEST.0).map(Self)
+    }
+
+    pub(crate) fn has(self, rule: PlanRule) -> bool {
+        self >= rule.first_version()
+    }
+}
+
+impl PlanRule {
+    /// Its name in EXPLAIN and in warnings.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        RULES[self as usize].0
+    }
+
+    /// The first version that has it.
+    #[must_use]
+    pub fn first_version(self) -> PlanVersion {
+        PlanVersion(RULES[self as usize].1)
+    }
+}
+
+impl fmt::Display for PlanVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for PlanRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, version, effect) = RULES[*self as usize];
+        write!(f, "{name} (plan version {version}: {effect})")
+    }
+}

@@ -1,0 +1,229 @@
+//! The stream plan: what a job runs, as plain data. EXPLAIN prints it, `lower` turns it into a graph, and two plans are equal if
+//! they compute the same rows with the same state.
+
+use std::collections::HashSet;
+use std::ops::{Deref, DerefMut, Index, IndexMut};
+
+use arrow::datatypes::SchemaRef;
+
+use super::op::StreamOp;
+use super::properties::ChangeKind;
+use crate::error::Span;
+use crate::ids::NodeId;
+use crate::operators::expiry::ExpiryPlan;
+use crate::operators::{Port, RowPolicy};
+use crate::runtime::graph::Route;
+
+/// The nodes of a job. A node's id is its index, and its inputs come before it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct StreamPlan {
+    pub nodes: Vec<StreamNode>,
+}
+
+/// One node of a stream plan.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct StreamNode {
+    /// Identifies the node in checkpoints, metrics and EXPLAIN.
+    pub name: String,
+    pub op: StreamOp,
+    pub inputs: Vec<Edge>,
+    /// The columns of its main output.
+    pub schema: SchemaRef,
+    pub policy: RowPolicy,
+    pub changes: ChangeKind,
+    pub bound: StateBound,
+    /// The time to live of its keys. Joins have their own.
+    pub expiry: Option<ExpiryPlan>,
+    /// Whether it reads late rows, of which it passes on only the inserts.
+    pub keeps_only_inserts: bool,
+    pub text: NotCompared<Description>,
+}
+
+/// An input of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Edge {
+    pub from: NodeId,
+    pub port: Port,
+    pub route: Route,
+}
+
+/// What limits the state of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum StateBound {
+    /// The node is stateless.
+    #[default]
+    None,
+    /// State is dropped as time advances.
+    Watermark,
+    /// A fixed amount, regardless of input.
+    Fixed,
+    /// It grows with the number of keys or rows.
+    Keys,
+}
+
+/// What EXPLAIN and messages say about a node. No decision may depend on it.
+///
+/// The plan hash in a StreamingJob's status covers this text, so rewording it changes the hash of unchanged jobs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Description {
+    pub details: Vec<String>,
+    pub keys: Vec<String>,
+    pub time: Option<String>,
+    /// What the node stores, and for how long.
+    pub state: Option<String>,
+    pub retention: String,
+    /// Display names of the output columns, where they differ from the field names.
+    pub shown: Vec<String>,
+    /// The statement that added the node.
+    pub statement: Option<Span>,
+}
+
+/// A part of a plan that comparisons ignore: display text, or a handle to something that the node's name already identifies.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NotCompared<T>(pub T);
+
+impl<T> PartialEq for NotCompared<T> {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Deref for NotCompared<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T> DerefMut for NotCompared<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl StreamPlan {
+    /// The id of the next node to be added.
+    pub(crate) fn next_id(&self) -> NodeId {
+        NodeId(self.nodes.len() as u32)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &StreamNode)> {
+        (0..).map(NodeId).zip(&self.nodes)
+    }
+
+    /// The nodes that no other node reads.
+    pub(crate) fn outputs(&self) -> impl Iterator<Item = NodeId> {
+        let mut is_read = vec![false; self.nodes.len()];
+        for input in self.nodes.iter().flat_map(|node| &node.inputs) {
+            is_read[input.from.0 as usize] = true;
+        }
+        self.iter().map(|(id, _)| id).filter(move |id| !is_read[id.0 as usize])
+    }
+
+    /// `node` and the nodes that it reads, directly or not, as far as `follows` holds for them.
+    pub(crate) fn upstream(&self, node: NodeId, follows: impl Fn(&StreamNode) -> bool) -> impl Iterator<Item = &StreamNode> {
+        let (mut open, mut seen) = (vec![node], HashSet::new());
+        while let Some(id) = open.pop() {
+            if follows(&self[id]) && seen.insert(id) {
+                open.extend(self[id].inputs.iter().map(|input| input.from));
+            }
+        }
+        seen.into_iter().map(|id| &self[id])
+    }
+}
+
+impl Index<NodeId> for StreamPlan {
+    type Output = StreamNode;
+
+    fn index(&self, id: NodeId) -> &StreamNode {
+        &self.nodes[id.0 as usize]
+    }
+}
+
+impl IndexMut<NodeId> for StreamPlan {
+    fn index_mut(&mut self, id: NodeId) -> &mut StreamNode {
+        &mut self.nodes[id.0 as usize]
+    }
+}
+
+impl StreamNode {
+    pub(crate) fn is_stateful(&self) -> bool {
+        self.bound != StateBound::None
+    }
+
+    /// Whether it has a time to live, and so may forget rows without retracting their results.
+    pub(crate) fn has_ttl(&self) -> bool {
+        self.expiry.is_some() || self.op.as_join().is_some_and(|join| join.sides.iter().any(|side| side.ttl_us.is_some()))
+    }
+
+    pub(crate) fn set_retention(&mut self, retention: Retention) {
+        (self.bound, self.text.retention) = (retention.bound, retention.text);
+    }
+}
+
+/// A state bound with its explanation.
+pub(crate) struct Retention {
+    bound: StateBound,
+    text: String,
+}
+
+impl Retention {
+    pub(crate) fn watermark(text: String) -> Self {
+        Self { bound: StateBound::Watermark, text }
+    }
+
+    pub(crate) fn fixed(text: String) -> Self {
+        Self { bound: StateBound::Fixed, text }
+    }
+
+    pub(crate) fn keys(text: String) -> Self {
+        Self { bound: StateBound::Keys, text }
+    }
+}
+
+/// The properties and the description of a node that is about to be added.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeInfo {
+    pub changes: ChangeKind,
+    pub bound: StateBound,
+    pub text: Description,
+}
+
+impl NodeInfo {
+    pub(crate) fn changes(mut self, changes: ChangeKind) -> Self {
+        self.changes = changes;
+        self
+    }
+
+    pub(crate) fn state(mut self, state: impl Into<String>, retention: Retention) -> Self {
+        (self.text.state, self.bound, self.text.retention) = (Some(state.into()), retention.bound, retention.text);
+        self
+    }
+
+    pub(crate) fn detail(mut self, detail: impl Into<String>) -> Self {
+        self.text.details.push(detail.into());
+        self
+    }
+
+    /// Describes the node's steps, one per line.
+    pub(crate) fn notes(mut self, notes: &[String]) -> Self {
+        self.text.details.extend_from_slice(notes);
+        self
+    }
+
+    pub(crate) fn keys(mut self, keys: Vec<String>) -> Self {
+        self.text.keys = keys;
+        self
+    }
+
+    pub(crate) fn time(mut self, time: impl Into<String>) -> Self {
+        self.text.time = Some(time.into());
+        self
+    }
+
+    pub(crate) fn shown(mut self, shown: &[String]) -> Self {
+        self.text.shown = shown.to_vec();
+        self
+    }
+}
