@@ -1,12 +1,11 @@
 //! Each error code is reached: by SQL that is refused, by a job that fails, by a wrong command. A page of `docs/errors/` whose code no
 //! case here reaches fails the test, and so does a case that gives another code.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 
 use Reach::{Cli, Elsewhere, FullOutput, Plan, Run};
 
@@ -109,6 +108,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::UnsupportedSetting, Plan("SET 'table.exec.mini-batch.enabled' = 'true'; SELECT id FROM t")),
     (Code::UnsupportedJavaClass, Plan("CREATE FUNCTION f AS 'com.example.F'")),
     (Code::UnknownHint, Plan("SELECT /*+ BROADCASD(t) */ id FROM t")),
+    (Code::EarlierPlanVersion, Elsewhere("engine/planner/src/job/tests.rs", "Code::EarlierPlanVersion")),
     (Code::OtherInFlink, Elsewhere("worker/src/job/plan_check.rs", "what_means_something_else_in_flink_is_a_warning")),
     (Code::InvalidTimeJoin, Plan("SELECT a.id FROM t a ASOF JOIN t b ON a.k = b.k")),
     (
@@ -295,7 +295,7 @@ fn codes_of(arguments: &[&str], stdin: &str, stdout: Stdio) -> (Vec<String>, Str
 
 fn reached(reach: &Reach, folder: &Path) -> (Vec<String>, String) {
     match reach {
-        Plan(sql) => match plan(&format!("{TABLES}{sql};"), &PlanOptions { variables: BTreeMap::new(), ..Default::default() }) {
+        Plan(sql) => match Planner::new().plan(&format!("{TABLES}{sql};")) {
             Ok(_) => (Vec::new(), "it is planned".into()),
             Err(errors) => {
                 let told = errors.to_string();

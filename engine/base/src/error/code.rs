@@ -79,6 +79,7 @@ codes! {
     NoRetraction = 1520, User, "Function does not support retractions";
     OtherInFlink = 1521, User, "Expression behaves differently in Flink";
     QueryTooLarge = 1525, User, "Query is too large";
+    EarlierPlanVersion = 1526, User, "Job uses an earlier plan version";
     InvalidTimeJoin = 1540, User, "Invalid ASOF, temporal or lookup join";
     // --- rows at run time
     RowExpression = 2000, User, "Expression failed on a row";

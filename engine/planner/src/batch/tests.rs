@@ -151,7 +151,7 @@ fn untidy_files_are_read_like_clean_ones_or_the_cause_is_named() {
         ("n\n$5\n", "$5", "cells like"),
         ("d,n\n31/01/2026,1\n~N,D\n2,01/02/2026\n", "2026-01-31|1\n2026-02-01|2", ""),
         ("k;n\na;1.234,50\n~k;n\nb;2.000\nc;NA\n", "a|1234.5\nb|2000.0\nc|", ""),
-        ("d\n31/01/2026\n~d\n01/31/2026\n", "31/01/2026\n01/31/2026", "several ways"),
+        ("d\n31/01/2026\n~d\n01/31/2026\n", "31/01/2026\n01/31/2026", "mixed formats"),
     ];
     let wrong = cases.into_iter().filter_map(|(texts, wanted, note)| {
         let dir = folder(&["a.csv", "b.csv"].into_iter().zip(texts.split('~')).collect::<Vec<_>>());
@@ -254,7 +254,7 @@ fn what_is_wrong_is_told_with_what_to_write() {
         ("SELECT * FROM 's3://bucket/a.csv'", Code::InvalidOption, ""),
         ("SELECT * FROM '@/empty.csv'", Code::NoColumns, "CREATE TABLE"),
         ("SELECT idd FROM '@/events.csv'", Code::UnknownColumn, "id"),
-        ("SELECT * FROM events", Code::UnknownTable, "in quotes"),
+        ("SELECT * FROM events", Code::UnknownTable, "in single quotes"),
         ("SELECT * FROM '@/bad.csv'", Code::BadRecord, "'skip'"),
         ("SELECT * FROM read_csv('@/events.csv', dateformat = 'x')", Code::InvalidArgument, "CREATE TABLE"),
         ("INSERT INTO x SELECT 1", Code::Unsupported, "tiderace run"),

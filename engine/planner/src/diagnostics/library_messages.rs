@@ -455,7 +455,7 @@ mod tests {
             (
                 "type_coercion\ncaused by\nError during planning: Cannot coerce arithmetic expression Int64 + Utf8View to valid types",
                 Code::TypeMismatch,
-                "BIGINT + operator does not exist: STRING",
+                "operator does not exist: BIGINT + STRING",
             ),
             (
                 "Cannot create filter with non-boolean predicate 't.id' returning Int64",

@@ -166,6 +166,6 @@ mod tests {
             &DataFusionError::Plan("Cannot coerce arithmetic expression Int64 + Utf8View to valid types".into()),
             statement,
         );
-        assert_eq!((types.code, types.message.as_str()), (Code::TypeMismatch, "BIGINT + operator does not exist: STRING"));
+        assert_eq!((types.code, types.message.as_str()), (Code::TypeMismatch, "operator does not exist: BIGINT + STRING"));
     }
 }

@@ -256,7 +256,7 @@ fn windows_that_do_not_fit_are_refused() {
         ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '0' SECOND)", "must be positive"),
         ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '1' MONTH)", "months"),
         ("SELECT 1 FROM TUMBLE(t, ts, x)", "not a constant interval"),
-        ("SELECT 1 FROM TUMBLE(t, ts)", "no size"),
+        ("SELECT 1 FROM TUMBLE(t, ts)", "missing its size"),
         ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '1' SECOND, INTERVAL '1' SECOND, 3)", "too many"),
         ("SELECT 1 FROM TUMBLE(t, SLIDE => INTERVAL '1' SECOND)", "no argument named SLIDE"),
         ("SELECT 1 FROM t GROUP BY TUMBLE(ts, INTERVAL '1' SECOND), TUMBLE(ts, INTERVAL '2' SECOND)", "two windows"),

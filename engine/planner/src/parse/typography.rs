@@ -46,7 +46,7 @@ mod tests {
     fn what_editors_make_of_quotes_and_dashes_is_named_with_its_place() {
         for (text, at, hint) in [
             ("SELECT * FROM t WHERE a = ‘x’", "‘", "use ' for strings"),
-            ("SELECT “Order ID” FROM t", "“", "\" around names"),
+            ("SELECT “Order ID” FROM t", "“", "\" for names"),
             ("SELECT a – b FROM t", "–", "use - for minus"),
             ("SELECT a，b FROM t", "，", "write ,"),
             ("SELECT\u{FEFF} a FROM t", "\u{FEFF}", "delete it"),

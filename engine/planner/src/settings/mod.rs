@@ -510,6 +510,7 @@ mod tests {
             "100",
             "1 h",
             "false",
+            "1",
             "false",
             "/tmp/state",
             "false",

@@ -47,8 +47,15 @@ impl OptimizerRule for ForgetKeys {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn datafusion_still_drops_a_distinct_behind_unnest() {
-        let sql = "SELECT DISTINCT k, e FROM (SELECT k, unnest([7, 7]) AS e FROM (SELECT k FROM (VALUES (1)) t(k) GROUP BY k))";
-        assert_eq!(crate::workarounds::in_datafusion(sql).expect("it runs"), "1,7;1,7");
+    fn datafusion_still_keeps_keys_behind_unnest() {
+        use datafusion::common::tree_node::TreeNode;
+
+        let sql = "SELECT k, unnest(l) FROM (SELECT k, make_array(1, count(*)) AS l FROM (VALUES (1)) t(k) GROUP BY k)";
+        let state = datafusion::prelude::SessionContext::new().state();
+        let plan = futures::executor::block_on(state.create_logical_plan(sql)).expect("it is valid");
+        let has_key = |node: &super::LogicalPlan| {
+            Ok(matches!(node, super::LogicalPlan::Unnest(_)) && !node.schema().functional_dependencies().is_empty())
+        };
+        assert!(plan.exists(has_key).expect("the closure never fails"));
     }
 }
