@@ -20,8 +20,9 @@ PORT=${TIDERACE_PG_PORT:-25432}
 DATA=$STATE/data
 VERBS='sql [DATABASE]'
 
-# Tests give each server its own home, and share the download.
-CONDA=${TIDERACE_PG_VERSION:+${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist}/postgres-$TIDERACE_PG_VERSION}
+# Not below the home, which differs for each test. Nor below root's: initdb checks its own path with access(2).
+if [ "$(id -u)" = 0 ]; then CONDA_HOME=/var/cache; else CONDA_HOME=${XDG_CACHE_HOME:-$HOME/.cache}; fi
+CONDA=${TIDERACE_PG_VERSION:+$CONDA_HOME/tiderace-e2e/postgres-$TIDERACE_PG_VERSION}
 
 _bin() {
   local d
@@ -58,7 +59,7 @@ _as() {
   chown postgres: "$STATE"
   # Not 'test -w': access(2) leaves capabilities out of account.
   # shellcheck disable=SC2016 # $1 is the inner shell's
-  local probe=(sh -c 'touch "$1/.probe" && rm "$1/.probe" && ls "$2" >/dev/null' sh "$STATE" "$(_bin)")
+  local probe=(sh -c 'touch "$1/.probe" && rm "$1/.probe"' sh "$STATE")
   if ! "${AS[@]}" "${probe[@]}" 2>/dev/null; then
     AS+=(--inh-caps +dac_read_search --ambient-caps +dac_read_search)
     "${AS[@]}" "${probe[@]}" || die "account 'postgres' cannot reach $STATE: set TIDERACE_E2E_HOME to a path it can reach"

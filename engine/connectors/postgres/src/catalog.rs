@@ -6,6 +6,10 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 
 use crate::connection::{Connection, list, literal, parsed};
 use crate::fault::PgResult;
+use crate::values::TextForm;
+
+/// The OID of `char(n)`.
+pub const PADDED_TEXT: u32 = 1042;
 
 /// A column in the database. Stored in checkpoints.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,10 +21,14 @@ pub struct Attribute {
     pub cast: String,
     pub is_generated: bool,
     /// Its position in the primary key.
-    pub key_place: Option<usize>,
+    #[serde(rename = "key_place")]
+    pub key_index: Option<usize>,
     /// Its `attnum`, which no other column of the table ever gets. Older checkpoints have none.
     #[serde(default)]
     pub number: Option<i16>,
+    /// Older checkpoints have the default, as their state holds values that were read that way.
+    #[serde(default)]
+    pub form: TextForm,
 }
 
 pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attribute>> {
@@ -28,28 +36,39 @@ pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attri
         "SELECT attname, atttypid, atttypmod, \
            format_type(atttypid, -1) || coalesce(' COLLATE ' || nullif(attcollation, 0)::regcollation::text, ''), attgenerated, \
            (SELECT place FROM pg_constraint, unnest(conkey) WITH ORDINALITY k(number, place) \
-             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum), attnum \
+             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum), attnum, \
+           (WITH RECURSIVE inner_types(oid) AS (SELECT atttypid UNION \
+               SELECT coalesce(nullif(typbasetype, 0), typelem) FROM inner_types JOIN pg_type USING (oid)) \
+             SELECT bool_or(oid = {PADDED_TEXT}) FROM inner_types), \
+           (SELECT typdelim FROM pg_type WHERE oid = atttypid) \
          FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
     ))?;
-    let attribute = |[name, kind, modifier, cast, generated, place, number]: [String; 7]| {
+    let attribute = |[name, kind, modifier, cast, generated, place, number, padded, delimiter]: [String; 9]| {
         let kind = (parsed(&kind)?, parsed(&modifier)?);
         Ok(Attribute {
             name,
             kind,
             cast,
             is_generated: !generated.is_empty(),
-            key_place: place.parse().ok(),
+            key_index: place.parse().ok(),
             number: number.parse().ok(),
+            form: TextForm { is_padded: padded == "t", delimiter: parsed(&delimiter)? },
         })
     };
     rows.into_iter().map(attribute).collect()
 }
 
+/// A table's name with its schema, so that it doesn't depend on the search path.
+pub fn full_name(connection: &mut Connection, name: &str) -> PgResult<String> {
+    let name = literal(name);
+    connection
+        .value(&format!("SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class WHERE oid = {name}::regclass"))
+}
+
 /// The full name of the table or view that SQL calls `name`, and its attribute for each of `columns`.
 pub fn describe(connection: &mut Connection, name: &str, columns: &Schema) -> PgResult<(String, Vec<Attribute>)> {
     let oid = connection.value(&format!("SELECT {}::regclass::oid", literal(name)))?;
-    let name: String = connection
-        .value(&format!("SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class WHERE oid = {oid}"))?;
+    let name = full_name(connection, name)?;
     let all = attributes(connection, oid)?;
     let found = columns.fields().iter().map(|field| find(&all, field.name(), &name).cloned()).collect::<Result<_>>()?;
     Ok((name, found))
@@ -60,7 +79,7 @@ pub fn find<'a>(all: &'a [Attribute], column: &str, table: &str) -> Result<&'a A
     let mut like = all.iter().filter(|attribute| attribute.name.eq_ignore_ascii_case(column));
     let only = like.next().filter(|_| like.next().is_none());
     all.iter().find(|attribute| attribute.name == column).or(only).ok_or_else(|| {
-        Diagnostic::new(Code::UnsupportedSchema, format!("PostgreSQL's table {table} has no column '{column}'"))
-            .hint(format!("it has: {}", list(all.iter().map(|attribute| attribute.name.clone()))))
+        Diagnostic::new(Code::UnsupportedSchema, format!("PostgreSQL table {table} has no column '{column}'"))
+            .hint(format!("its columns are: {}", list(all.iter().map(|attribute| attribute.name.clone()))))
     })
 }

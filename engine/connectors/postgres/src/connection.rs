@@ -12,20 +12,29 @@ pub use postgres_protocol::escape::{escape_identifier as identifier, escape_lite
 use postgres_protocol::message::frontend;
 use smallvec::SmallVec;
 
-use crate::fault::{Fault, PgResult, Stop, TICK};
+use crate::fault::{Fault, PgResult, Stop, TICK, Waiting};
 use crate::message::{Body, Cell};
-use crate::server::Server;
+use crate::server::{Preference, Server, schema_list};
 use crate::tls::Mode;
 
 /// The longest message, and so the longest row, as text.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 128 << 10;
-/// A server that doesn't respond for this long counts as unreachable.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// When a statement without a response is first looked up on the server, and how often after that.
+const PROBE_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(30));
+/// Behind a pooler, a probe may queue for the very session that it asks about.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Values must be printed in the same way by every session: a row from the log retracts one from the snapshot.
-const SESSION: &str = "SET DateStyle = ISO; SET IntervalStyle = iso_8601; SET TimeZone = UTC; SET extra_float_digits = 3; \
-    SET bytea_output = hex; SET client_min_messages = error; SET idle_in_transaction_session_timeout = '5min'";
+const SETTINGS: [(&str, &str); 7] = [
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "iso_8601"),
+    ("TimeZone", "UTC"),
+    ("extra_float_digits", "3"),
+    ("bytea_output", "hex"),
+    ("client_min_messages", "warning"),
+    ("idle_in_transaction_session_timeout", "5min"),
+];
 
 /// The cells of a row; on the stack, for most tables.
 pub type Row<'a> = SmallVec<[Cell<'a>; 32]>;
@@ -43,13 +52,31 @@ pub struct Connection {
     output: BytesMut,
     /// Time spent waiting since bytes last arrived.
     silence: Duration,
+    /// The value of `silence` at which the server counts as unavailable.
+    deadline: Duration,
     silence_max: Duration,
     stop: Stop,
+    /// `SET LOCAL` statements that begin each transaction. Behind a pooler, a session's settings would reach other clients.
+    prelude: String,
+    is_in_transaction: bool,
+    /// The server's process ID; behind a pooler, a random number.
+    backend: u32,
+    /// `None` while logging in, and for probes and replication.
+    probe: Option<Box<Probe>>,
+    version: Option<u32>,
 }
 
-fn dial(server: &Server) -> PgResult<Box<dyn Stream>> {
-    let mut socket = Err(io::Error::other("the name has no address"));
-    for address in (server.host.as_str(), server.port).to_socket_addrs()? {
+/// Tells a slow statement from a lost server, by asking through a second connection.
+struct Probe {
+    server: Server,
+    waiting: Waiting,
+    /// The silence at which the server was last asked.
+    asked: Option<Duration>,
+}
+
+fn dial(server: &Server, host: &str, port: u16) -> PgResult<Box<dyn Stream>> {
+    let mut socket = Err(io::Error::other("the host name has no address"));
+    for address in (host, port).to_socket_addrs()? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, server.connect_timeout));
     }
     let mut socket = socket?;
@@ -65,46 +92,91 @@ fn dial(server: &Server) -> PgResult<Box<dyn Stream>> {
     socket.set_read_timeout(Some(TICK))?;
     socket.set_write_timeout(Some(TICK))?;
     match answer {
-        [b'S'] => Ok(Box::new(rustls::StreamOwned::new(server.tls.client(&server.host)?, socket))),
+        [b'S'] => Ok(Box::new(rustls::StreamOwned::new(server.tls.client(host)?, socket))),
         [b'N'] if server.tls.mode < Mode::Require => Ok(Box::new(socket)),
-        [b'N'] => Err(Fault::refused("it offers no TLS, which sslmode asks for")),
-        [b'E'] => Err(Fault::Away("it takes no connections".into())),
-        _ => Err(Fault::garbled()),
+        [b'N'] => Err(Fault::refused("the server does not support TLS, but sslmode requires it")),
+        [b'E'] => Err(Fault::Unavailable("the server is not accepting connections".into())),
+        _ => Err(Fault::protocol()),
     }
 }
 
+/// The statements that apply all settings; `scope` is `LOCAL` or `SESSION`.
+fn settings(server: &Server, scope: &str) -> String {
+    let given = server.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let all = given.chain(SETTINGS).map(|(name, value)| (name, literal(value)));
+    let path = server.search_path.as_deref().map(|path| ("search_path", schema_list(path)));
+    all.chain(path).map(|(name, value)| format!("SET {scope} {name} TO {value}; ")).collect()
+}
+
 impl Connection {
+    /// Connects to the first host that is available and of the preferred kind.
     pub fn open(server: &Server, stop: &Stop) -> PgResult<Self> {
-        Self::start(server, stop, None)
+        let mut other_kind = None;
+        let mut failure = Fault::Unavailable("no host matches targetServerType".into());
+        for (host, port) in std::iter::once((server.host.clone(), server.port)).chain(server.fallbacks.iter().cloned()) {
+            let opened = Self::start(server, &host, port, stop, None).and_then(|mut this| {
+                let fits = match server.preference {
+                    Preference::Any => true,
+                    Preference::Prefer(is_standby) | Preference::Require(is_standby) => {
+                        this.value::<bool>("SELECT pg_is_in_recovery()::text")? == is_standby
+                    }
+                };
+                let server = Server { host, port, connect_timeout: PROBE_TIMEOUT, silence_max: PROBE_TIMEOUT, ..server.clone() };
+                this.probe = Some(Box::new(Probe { server, waiting: Waiting::default(), asked: None }));
+                Ok((this, fits))
+            });
+            match opened {
+                Ok((mut this, fits)) => {
+                    this.prelude = settings(server, "LOCAL");
+                    if fits {
+                        return Ok(this);
+                    }
+                    other_kind = other_kind.or(Some(this));
+                }
+                Err(fault @ Fault::Unavailable(_)) => failure = fault,
+                Err(fault) => return Err(fault),
+            }
+        }
+        other_kind.filter(|_| matches!(server.preference, Preference::Prefer(_))).ok_or(failure)
     }
 
-    /// Opens a connection that accepts replication commands besides SQL.
+    /// Opens a connection that accepts replication commands besides SQL. No pooler shares its session.
     pub fn open_replication(server: &Server, stop: &Stop) -> PgResult<Self> {
-        Self::start(server, stop, Some(("replication", "database")))
+        let mut this = Self::start(server, &server.host, server.port, stop, Some(("replication", "database")))?;
+        this.execute(&settings(server, "SESSION"))?;
+        Ok(this)
     }
 
-    fn start(server: &Server, stop: &Stop, more: Option<(&str, &str)>) -> PgResult<Self> {
+    /// Shows slow statements in this status.
+    pub fn reporting_to(mut self, waiting: &Waiting) -> Self {
+        self.probe.iter_mut().for_each(|probe| probe.waiting = waiting.clone());
+        self
+    }
+
+    fn start(server: &Server, host: &str, port: u16, stop: &Stop, more: Option<(&str, &str)>) -> PgResult<Self> {
         let mut this = Self {
-            stream: dial(server)?,
+            stream: dial(server, host, port)?,
             input: Vec::new(),
             unread: 0..0,
             body: 0..0,
             output: BytesMut::new(),
             silence: Duration::ZERO,
+            deadline: server.connect_timeout,
             silence_max: server.connect_timeout,
             stop: stop.clone(),
+            prelude: String::new(),
+            is_in_transaction: false,
+            backend: 0,
+            probe: None,
+            version: None,
         };
-        let (user, database) = (server.user.as_str(), server.database.as_str());
-        let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8"), ("application_name", "tiderace")];
+        let (user, database, application) = (server.user.as_str(), server.database.as_str(), server.application.as_str());
+        let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8"), ("application_name", application)];
         frontend::startup_message(parameters.into_iter().chain(more), &mut this.output)?;
         this.log_in(server)?;
         this.until(b'Z')?;
-        let mut session = SESSION.to_owned();
-        session.extend(
-            server.settings.iter().map(|(name, value)| format!("; SELECT set_config('{name}', {}, false)", literal(value))),
-        );
-        this.execute(&session)?;
-        this.silence_max = SILENCE_MAX;
+        this.silence_max = server.silence_max;
+        this.end_silence();
         Ok(this)
     }
 
@@ -130,7 +202,7 @@ impl Connection {
                     frontend::sasl_response(scram.insert(begun).message(), out)?;
                 }
                 (12, Some(mut begun)) => begun.finish(body.0)?,
-                _ => return Err(Fault::refused("it asks for a login other than scram-sha-256, md5, password or cert")),
+                _ => return Err(Fault::refused("unsupported authentication method; use scram-sha-256, md5, password or cert")),
             }
         }
     }
@@ -141,17 +213,50 @@ impl Connection {
             return Err(error.into());
         }
         self.silence += TICK;
-        if self.silence > self.silence_max {
-            return Err(Fault::Away(format!("no answer for {} s", self.silence_max.as_secs())));
+        if let Some(probe) = &mut self.probe
+            && (self.silence >= probe.asked.map_or(PROBE_AFTER.0, |asked| asked + PROBE_AFTER.1) || self.silence > self.deadline)
+        {
+            probe.asked = Some(self.silence);
+            let blockers = Self::blockers(&probe.server, self.backend, &self.stop).ok().flatten();
+            if blockers.is_some() {
+                // Reconnecting would leave this backend behind, and queue another for the same lock.
+                self.deadline = self.silence + self.silence_max;
+            }
+            probe.waiting.set(Some(match blockers.as_deref() {
+                None => format!("a response from {}", probe.server),
+                Some("") => format!("a slow statement in {} (process {})", probe.server, self.backend),
+                Some(processes) => format!("a lock in {}, blocked by process {processes}", probe.server),
+            }));
+        }
+        if self.silence > self.deadline {
+            return Err(Fault::Unavailable(format!("no response for {} s", self.silence_max.as_secs())));
         }
         if (self.stop)() { Err(Fault::Stopped) } else { Ok(()) }
+    }
+
+    /// The processes that block a backend; `None` unless it is working on a statement.
+    fn blockers(server: &Server, backend: u32, stop: &Stop) -> PgResult<Option<String>> {
+        let mut found = Self::start(server, &server.host, server.port, stop, None)?.rows(&format!(
+            "SELECT array_to_string(pg_blocking_pids(pid), ', ') FROM pg_stat_activity WHERE pid = {backend} \
+               AND pid <> pg_backend_pid() AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'"
+        ))?;
+        Ok(found.pop().map(|[processes]| processes))
+    }
+
+    fn end_silence(&mut self) {
+        (self.silence, self.deadline) = (Duration::ZERO, self.silence_max);
+        if let Some(probe) = &mut self.probe
+            && probe.asked.take().is_some()
+        {
+            probe.waiting.set(None);
+        }
     }
 
     fn send(&mut self) -> PgResult<()> {
         let mut sent = 0;
         while sent < self.output.len() {
             match self.stream.write(&self.output[sent..]) {
-                Ok(0) => return Err(Fault::Away("the connection was closed".into())),
+                Ok(0) => return Err(Fault::Unavailable("the connection was closed".into())),
                 Ok(bytes) => sent += bytes,
                 Err(error) => self.waited(error)?,
             }
@@ -171,12 +276,17 @@ impl Connection {
                 let length = 1 + u32::from_be_bytes([a, b, c, d]) as usize;
                 if !(5..=MESSAGE_BYTES_MAX).contains(&length) {
                     return Err(Fault::refused(format!(
-                        "it sends a message of {length} bytes; {MESSAGE_BYTES_MAX} are the most"
+                        "invalid message length {length}; the limit is {MESSAGE_BYTES_MAX} bytes"
                     )));
                 }
                 if length <= self.unread.len() {
                     self.body = self.unread.start + 5..self.unread.start + length;
                     self.unread.start = self.body.end;
+                    match tag {
+                        b'Z' => self.is_in_transaction = self.body().0 != b"I",
+                        b'K' => self.backend = self.body().u32()?,
+                        _ => {}
+                    }
                     return if tag == b'E' { Err(Fault::of_server(self.body().0)) } else { Ok(Some(tag)) };
                 }
                 wanted = wanted.max(length);
@@ -188,8 +298,11 @@ impl Connection {
             self.input.resize(wanted, 0);
             self.input.shrink_to(wanted);
             match self.stream.read(&mut self.input[self.unread.end..]) {
-                Ok(0) => return Err(Fault::Away("the connection was closed".into())),
-                Ok(bytes) => (self.unread.end, self.silence) = (self.unread.end + bytes, Duration::ZERO),
+                Ok(0) => return Err(Fault::Unavailable("the connection was closed".into())),
+                Ok(bytes) => {
+                    self.unread.end += bytes;
+                    self.end_silence();
+                }
                 Err(error) => return self.waited(error).map(|()| None),
             }
         }
@@ -208,11 +321,12 @@ impl Connection {
 
     /// Sends statements without waiting for a response.
     pub fn send_query(&mut self, sql: &str) -> PgResult<()> {
-        frontend::query(sql, &mut self.output)?;
+        let prelude = if self.is_in_transaction { "" } else { &self.prelude };
+        frontend::query(&format!("{prelude}{sql}"), &mut self.output)?;
         self.send()
     }
 
-    /// The next row of the pending [query](Self::ask); `None` after the last.
+    /// The next row of the pending [query](Self::send_query); `None` after the last.
     pub fn row(&mut self) -> PgResult<Option<Row<'_>>> {
         loop {
             match self.poll()? {
@@ -240,7 +354,7 @@ impl Connection {
         self.send_query(sql)?;
         let mut rows = Vec::new();
         while let Some(row) = self.row()? {
-            let row = <[Cell<'_>; N]>::try_from(&row[..]).map_err(|_| Fault::garbled())?;
+            let row = <[Cell<'_>; N]>::try_from(&row[..]).map_err(|_| Fault::protocol())?;
             rows.push(row.map(|cell| cell.unwrap_or_default().to_owned()));
         }
         Ok(rows)
@@ -248,8 +362,14 @@ impl Connection {
 
     /// Runs a query that returns one value.
     pub fn value<T: std::str::FromStr>(&mut self, sql: &str) -> PgResult<T> {
-        let [text] = self.rows(sql)?.pop().ok_or_else(Fault::garbled)?;
+        let [text] = self.rows(sql)?.pop().ok_or_else(Fault::protocol)?;
         parsed(&text)
+    }
+
+    /// The server's version, such as 150006.
+    pub fn version(&mut self) -> PgResult<u32> {
+        let version = self.version.map_or_else(|| self.value("SHOW server_version_num"), Ok)?;
+        Ok(*self.version.insert(version))
     }
 
     /// Sends a `CopyData` message.
@@ -281,7 +401,7 @@ impl Drop for Connection {
 
 /// Parses a value whose format the statement guarantees.
 pub fn parsed<T: std::str::FromStr>(text: &str) -> PgResult<T> {
-    text.parse().map_err(|_| Fault::garbled())
+    text.parse().map_err(|_| Fault::protocol())
 }
 
 /// Joins parts of a statement with commas.

@@ -21,7 +21,7 @@ pub type PgResult<T> = Result<T, Fault>;
 #[derive(Debug)]
 pub enum Fault {
     /// The network or the server is down.
-    Away(String),
+    Unavailable(String),
     /// The server answered with an error, or is unusable. `state` is the SQLSTATE, or empty.
     Refused { state: String, message: String },
     /// The job can't continue.
@@ -40,7 +40,11 @@ impl From<std::io::Error> for Fault {
     fn from(error: std::io::Error) -> Self {
         use std::io::ErrorKind::{InvalidData, InvalidInput};
         // TLS and SCRAM report a peer that they don't trust in this way.
-        if matches!(error.kind(), InvalidData | InvalidInput) { Self::refused(error) } else { Self::Away(error.to_string()) }
+        if matches!(error.kind(), InvalidData | InvalidInput) {
+            Self::refused(error)
+        } else {
+            Self::Unavailable(error.to_string())
+        }
     }
 }
 
@@ -49,8 +53,8 @@ impl Fault {
         Self::Refused { state: String::new(), message: why.to_string() }
     }
 
-    pub fn garbled() -> Self {
-        Self::refused("its answer doesn't follow PostgreSQL's protocol")
+    pub fn protocol() -> Self {
+        Self::refused("the response violates the PostgreSQL protocol")
     }
 
     /// Parses the body of an `ErrorResponse`.
@@ -67,27 +71,34 @@ impl Fault {
                 message = format!("{before}…{after}");
             }
         }
-        // Connections, deadlocks, resources, shutdowns; an idle transaction, a primary that has become a standby, a lock's timeout.
-        let passes = ["080", "40", "53100", "53200", "53300", "57P", "25P03", "25006", "55P03"];
-        if passes.iter().any(|class| state.starts_with(class)) { Self::Away(message) } else { Self::Refused { state, message } }
+        // Connections, deadlocks, resources, shutdowns and cancels, timeouts, a primary that has become a standby.
+        let transient = ["080", "40", "53100", "53200", "53300", "57P", "57014", "25P03", "25P04", "25006", "55P03"];
+        // PgBouncer reports all its errors as protocol violations, without the source file that PostgreSQL always names.
+        let is_of_pooler = state == "08P01" && field(b'F').is_empty();
+        let is_bad_login = ["authentication failed", "no such ", "not allowed"].iter().any(|part| message.contains(part));
+        if transient.iter().any(|class| state.starts_with(class)) || is_of_pooler && !is_bad_login {
+            Self::Unavailable(message)
+        } else {
+            Self::Refused { state, message }
+        }
     }
 
     pub fn has_state(&self, wanted: &str) -> bool {
         matches!(self, Self::Refused { state, .. } if state == wanted)
     }
 
-    /// Converts to a diagnostic; `away` is the code of a server that can't be reached.
-    pub fn diagnose(self, server: &Server, away: Code) -> Diagnostic {
+    /// Converts to a diagnostic; `unavailable` is the code for a server that cannot be reached.
+    pub fn diagnose(self, server: &Server, unavailable: Code) -> Diagnostic {
         match self {
-            Self::Away(why) => Diagnostic::new(away, format!("{server} can't be reached: {why}")),
+            Self::Unavailable(why) => Diagnostic::new(unavailable, format!("{server} is unavailable: {why}")),
             Self::Refused { state, message } if state.is_empty() => {
-                Diagnostic::new(Code::DatabaseRefused, format!("{server} can't be used: {message}"))
+                Diagnostic::new(Code::DatabaseRefused, format!("cannot use {server}: {message}"))
             }
             Self::Refused { state, message } => {
-                Diagnostic::new(Code::DatabaseRefused, format!("{server} refuses: {message} (SQLSTATE {state})"))
+                Diagnostic::new(Code::DatabaseRefused, format!("{server} returned an error: {message} (SQLSTATE {state})"))
             }
             Self::Job(error) => error,
-            Self::Stopped => Diagnostic::new(away, format!("the job ended while it waited for {server}")),
+            Self::Stopped => Diagnostic::new(unavailable, format!("the job ended while waiting for {server}")),
         }
     }
 }
@@ -105,8 +116,8 @@ pub fn pause(failures: u32, stop: &Stop) -> PgResult<()> {
 }
 
 /// What a source or sink waits for, for the job's status.
-#[derive(Debug, Default)]
-pub struct Waiting(Mutex<Option<String>>);
+#[derive(Clone, Debug, Default)]
+pub struct Waiting(Arc<Mutex<Option<String>>>);
 
 impl Waiting {
     pub fn set(&self, what: Option<String>) {
@@ -121,5 +132,21 @@ impl Waiting {
         let mut status = ConnectorStatus::default();
         status.waits_for.clone_from(&self.0.lock().unwrap_or_else(PoisonError::into_inner));
         status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outages_behind_a_pooler_and_timeouts_are_retried() {
+        let is_retried = |fields: &str| matches!(Fault::of_server(fields.replace('|', "\0").as_bytes()), Fault::Unavailable(_));
+        for fields in ["C08P01|Mserver conn crashed?", "C08P01|Mquery_wait_timeout", "C57014|Fpostgres.c", "C25P04|Fpostgres.c"] {
+            assert!(is_retried(fields), "{fields}");
+        }
+        for fields in ["C08P01|Minvalid message format|Fpqformat.c", "C08P01|MSASL authentication failed", "C42501|Faclchk.c"] {
+            assert!(!is_retried(fields), "{fields}");
+        }
     }
 }

@@ -40,7 +40,9 @@ const fn refused(key: &'static str, doc: &'static str) -> OptionSpec {
 fn check_refused(options: &Options, specs: &[OptionSpec]) -> Result<()> {
     for (key, _) in options.iter() {
         if let Some(why) = specs.iter().find(|spec| spec.covers(key)).and_then(|spec| spec.doc.strip_prefix("Refused: ")) {
-            return Err(options.invalid(key, format!("has no effect here: {}", why.trim_end_matches('.'))).hint("leave it out"));
+            return Err(options
+                .invalid(key, format!("is not supported: {}", why.trim_end_matches('.')))
+                .hint("remove the option"));
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ pub type Cell<'a> = Option<&'a str>;
 
 impl<'a> Body<'a> {
     pub fn array<const N: usize>(&mut self) -> PgResult<[u8; N]> {
-        let (first, rest) = self.0.split_first_chunk().ok_or_else(Fault::garbled)?;
+        let (first, rest) = self.0.split_first_chunk().ok_or_else(Fault::protocol)?;
         self.0 = rest;
         Ok(*first)
     }
@@ -33,14 +33,14 @@ impl<'a> Body<'a> {
     }
 
     fn text(&mut self, length: usize) -> PgResult<&'a str> {
-        let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::garbled)?;
+        let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::protocol)?;
         self.0 = rest;
-        std::str::from_utf8(first).map_err(|_| Fault::garbled())
+        std::str::from_utf8(first).map_err(|_| Fault::protocol())
     }
 
     /// A NUL-terminated string.
     pub fn name(&mut self) -> PgResult<&'a str> {
-        let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::garbled)?)?;
+        let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::protocol)?)?;
         self.u8()?;
         Ok(name)
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::connection::{list, literal};
 use crate::tls::Tls;
 
 pub const PORT: u16 = 5432;
@@ -12,24 +13,81 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Server {
     pub host: String,
     pub port: u16,
+    /// Further hosts and ports, tried in order.
+    pub fallbacks: Vec<(String, u16)>,
+    pub preference: Preference,
     pub database: String,
     pub user: String,
     pub password: String,
     pub tls: Tls,
     /// For connecting and logging in.
     pub connect_timeout: Duration,
-    /// Settings of each session.
-    pub settings: Vec<(&'static str, String)>,
+    /// A server that shows no sign of life for this long counts as unavailable.
+    pub silence_max: Duration,
+    pub application: String,
+    pub search_path: Option<String>,
+    /// Other settings, by validated names.
+    pub settings: Vec<(String, String)>,
     /// Whether the address comes from a `SECRET`.
     pub is_secret: bool,
 }
 
-impl Server {
-    /// Whether a session of one can do the work of the other.
-    pub fn is_same_login(&self, other: &Self) -> bool {
-        (&self.host, self.port, &self.database, &self.user, &self.settings)
-            == (&other.host, other.port, &other.database, &other.user, &other.settings)
+/// Which of several hosts to use. The flag says whether that is a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preference {
+    Any,
+    Prefer(bool),
+    Require(bool),
+}
+
+impl Default for Server {
+    fn default() -> Self {
+        Self {
+            host: String::new(),
+            port: PORT,
+            fallbacks: Vec::new(),
+            preference: Preference::Any,
+            database: String::new(),
+            user: String::new(),
+            password: String::new(),
+            tls: Tls::default(),
+            connect_timeout: CONNECT_TIMEOUT,
+            silence_max: Duration::from_secs(300),
+            application: "tiderace".to_owned(),
+            search_path: None,
+            settings: Vec::new(),
+            is_secret: false,
+        }
     }
+}
+
+impl Server {
+    pub fn is_same_database(&self, other: &Self) -> bool {
+        (&self.host, self.port, &self.database) == (&other.host, other.port, &other.database)
+    }
+
+    /// Whether a session of one can do the work of the other, given [`Self::set_search_path`].
+    pub fn is_same_login(&self, other: &Self) -> bool {
+        self.is_same_database(other) && (&self.user, &self.settings) == (&other.user, &other.settings)
+    }
+
+    /// The statement that sets the search path for the current transaction.
+    pub fn set_search_path(&self) -> String {
+        format!("SET LOCAL search_path TO {}", self.search_path.as_deref().map_or_else(|| "DEFAULT".to_owned(), schema_list))
+    }
+}
+
+/// A search path as `SET` takes it. `set_config` would take the text as it is, but returns a row and takes a snapshot.
+pub fn schema_list(path: &str) -> String {
+    let mut is_quoted = false;
+    let names = path.split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+    list(names.map(str::trim).map(|name| match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
+        Some(name) => literal(&name.replace("\"\"", "\"")),
+        None => literal(&name.to_ascii_lowercase()),
+    }))
 }
 
 impl fmt::Display for Server {

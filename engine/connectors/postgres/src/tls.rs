@@ -40,13 +40,13 @@ pub struct Tls {
 }
 
 fn unusable(what: &str, why: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Certificates, format!("{what} can't be used: {why}"))
+    Diagnostic::new(Code::Certificates, format!("cannot use {what}: {why}"))
 }
 
 fn pem<T: PemObject>(what: &str, given: &str) -> Result<Vec<T>> {
     let bytes = if given.contains("-----BEGIN") { given.into() } else { std::fs::read(given).map_err(|e| unusable(what, e))? };
     let items = T::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().ok();
-    items.filter(|items| !items.is_empty()).ok_or_else(|| unusable(what, "it is not PEM, or has a password"))
+    items.filter(|items| !items.is_empty()).ok_or_else(|| unusable(what, "expected unencrypted PEM data"))
 }
 
 impl Tls {
@@ -56,7 +56,10 @@ impl Tls {
             Some(given) => Some(pem::<CertificateDer<'static>>("sslrootcert", given)?),
             None if self.mode == Mode::VerifyFull => Some(rustls_native_certs::load_native_certs().certs),
             None if self.mode == Mode::VerifyCa => {
-                return Err(unusable("sslmode verify-ca", "without sslrootcert any public certificate would pass"));
+                return Err(unusable(
+                    "sslmode verify-ca",
+                    "it requires sslrootcert, or any publicly signed certificate would be accepted",
+                ));
             }
             None => None,
         };
@@ -74,9 +77,9 @@ impl Tls {
                 builder.with_client_auth_cert(pem("sslcert", certificate)?, key).map_err(|e| unusable("sslkey", e))?
             }
             (None, None) => builder.with_no_client_auth(),
-            _ => return Err(unusable("a client certificate", "it needs both sslcert and sslkey")),
+            _ => return Err(unusable("a client certificate", "both sslcert and sslkey are required")),
         };
-        let name = ServerName::try_from(host.to_owned()).map_err(|e| unusable("the host's name", e))?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|e| unusable("the host name", e))?;
         ClientConnection::new(Arc::new(config), name).map_err(|e| unusable("TLS", e))
     }
 }

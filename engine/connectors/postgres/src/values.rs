@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray};
 use arrow::datatypes::{DataType, Field, Schema};
+use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::format::cells::{self, Cells};
 use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
@@ -21,24 +22,38 @@ pub fn check(schema: &Schema) -> Result<()> {
         }
         if inner.is_nested() {
             let message = format!("column '{}': PostgreSQL has no type for {}", field.name(), sql_type(field));
-            return Err(
-                Diagnostic::new(Code::UnsupportedSchema, message).hint("declare it as STRING, which takes the text of any type")
-            );
+            return Err(Diagnostic::new(Code::UnsupportedSchema, message)
+                .hint("declare it as STRING, which can hold any PostgreSQL type as text"));
         }
     }
     Ok(())
 }
 
+/// How the server prints a column's type.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TextForm {
+    /// Values or elements are `char(n)`, whose trailing blanks mean nothing.
+    pub is_padded: bool,
+    /// Separates the elements of arrays.
+    pub delimiter: char,
+}
+
+impl Default for TextForm {
+    fn default() -> Self {
+        Self { is_padded: false, delimiter: ',' }
+    }
+}
+
 /// Adds one slot, even on failure.
-pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
+pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()> {
     let Some(text) = cell else {
         column.append_filler();
         if column.field.is_nullable() {
             return Ok(());
         }
-        return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, and is NULL", column.field.name()));
+        return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, but the value is NULL", column.field.name()));
     };
-    let rules = TextRules::default();
+    let (text, rules) = (if form.is_padded { text.trim_end_matches(' ') } else { text }, TextRules::default());
     match &column.kind {
         // Sessions are in UTC, so each kind of timestamp can be read as the other.
         Kind::Timestamp(_, false) => column.append_text(text.strip_suffix("+00").unwrap_or(text), rules),
@@ -51,26 +66,26 @@ pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
         Kind::List { .. } => {
             // The array is prefixed with its bounds if they don't start at 1.
             let mut rest = text.strip_prefix('[').and_then(|rest| rest.split_once('=')).map_or(text, |(_, rest)| rest);
-            array(column, &mut rest).unwrap_or_else(|| column.misfit(Misfit::Type, text))
+            array(column, &mut rest, form).unwrap_or_else(|| column.misfit(Misfit::Type, text))
         }
         _ => column.append_text(text, rules),
     }
 }
 
 /// Parses `{…}` from the start of `rest`; `None`: it is not an array of the column's dimensions.
-fn array(column: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
+fn array(column: &mut Column, rest: &mut &str, form: TextForm) -> Option<Decode<()>> {
     let Kind::List { child, offsets, validity } = &mut column.kind else { return None };
-    let answer = elements(child, rest);
+    let answer = elements(child, rest, form);
     close_list(child.len(), offsets, validity, true);
     answer
 }
 
-fn elements(child: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
+fn elements(child: &mut Column, rest: &mut &str, form: TextForm) -> Option<Decode<()>> {
     *rest = rest.strip_prefix('{')?;
     let mut unquoted = String::new();
     while !rest.starts_with('}') {
         let answer = if rest.starts_with('{') {
-            array(child, rest)?
+            array(child, rest, form)?
         } else if let Some(quoted) = rest.strip_prefix('"') {
             let mut letters = quoted.chars();
             unquoted.clear();
@@ -82,16 +97,16 @@ fn elements(child: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
                 }
             }
             *rest = letters.as_str();
-            append(child, Some(&unquoted))
+            append(child, Some(&unquoted), form)
         } else {
-            let (word, behind) = rest.split_at(rest.find([',', '}'])?);
+            let (word, behind) = rest.split_at(rest.find([form.delimiter, '}'])?);
             *rest = behind;
-            append(child, (word != "NULL").then_some(word))
+            append(child, (word != "NULL").then_some(word), form)
         };
         if answer.is_err() {
             return Some(answer);
         }
-        *rest = rest.strip_prefix(',').unwrap_or(rest);
+        *rest = rest.strip_prefix(form.delimiter).unwrap_or(rest);
     }
     *rest = &rest[1..];
     Some(Ok(()))
@@ -100,13 +115,15 @@ fn elements(child: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
 /// A column whose values can be printed for the server.
 pub enum Printer {
     Plain(Cells),
-    Array(ListArray, Box<Printer>),
+    Array(ListArray, Box<Printer>, char),
 }
 
 impl Printer {
-    pub fn new(field: &Field, array: &ArrayRef) -> Result<Self> {
+    pub fn new(field: &Field, array: &ArrayRef, form: TextForm) -> Result<Self> {
         match (field.data_type(), array.as_list_opt::<i32>()) {
-            (DataType::List(item), Some(list)) => Ok(Self::Array(list.clone(), Box::new(Self::new(item, list.values())?))),
+            (DataType::List(item), Some(list)) => {
+                Ok(Self::Array(list.clone(), Box::new(Self::new(item, list.values(), form)?), form.delimiter))
+            }
             _ => Cells::new(field, array).map(Self::Plain),
         }
     }
@@ -114,7 +131,7 @@ impl Printer {
     pub fn is_null(&self, row: usize) -> bool {
         match self {
             Self::Plain(cells) => cells.is_null(row),
-            Self::Array(list, _) => list.is_null(row),
+            Self::Array(list, ..) => list.is_null(row),
         }
     }
 
@@ -130,12 +147,12 @@ impl Printer {
                 }
                 None => cells.write_text(row, TimestampStandard::Sql, out),
             },
-            Self::Array(list, child) => {
+            Self::Array(list, child, delimiter) => {
                 let (start, end) = (list.value_offsets()[row] as usize, list.value_offsets()[row + 1] as usize);
                 out.push('{');
                 for at in start..end {
                     if at > start {
-                        out.push(',');
+                        out.push(*delimiter);
                     }
                     child.print_element(at, out);
                 }
@@ -192,7 +209,7 @@ mod tests {
         let mut column = Column::new(&field.into()).expect("a type of text");
         for number in 0..7_usize.pow(5) {
             let text: String = (0..5).map(|place| PARTS[number / 7_usize.pow(place) % 7]).collect();
-            let _either = append(&mut column, Some(&text));
+            let _either = append(&mut column, Some(&text), TextForm::default());
             assert_eq!(column.len(), number + 1, "{text}");
         }
         column.finish().expect("a valid array");

@@ -13,11 +13,11 @@ use super::ROWS;
 use super::offset::Table;
 use super::options::{Origin, Settings};
 use crate::message::Cell;
-use crate::values::append;
+use crate::values::{TextForm, append};
 
-/// A batch ends at this many rows, unless that would split a transaction.
+/// A batch ends at this many rows.
 pub const BATCH_ROWS: usize = 4096;
-/// The hard limit on a batch's input bytes.
+/// A batch ends at this many bytes of input.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 pub struct Batch {
@@ -26,6 +26,9 @@ pub struct Batch {
     /// The weights of the valid rows.
     weights: Vec<i64>,
     rejected: Vec<Rejected>,
+    bytes: usize,
+    /// Earlier batches of the same delivery.
+    full: Vec<SourceBatch>,
 }
 
 impl Batch {
@@ -35,21 +38,25 @@ impl Batch {
             settings: settings.clone(),
             weights: Vec::new(),
             rejected: Vec::new(),
+            bytes: 0,
+            full: Vec::new(),
         })
     }
 
     /// Adds a row whose cells begin with [`Settings::read`]. Old and new rows are validated separately, so a row that was
     /// rejected on insert is never retracted.
-    pub fn push(&mut self, table: &Table, cells: &[Cell<'_>], weight: i64, committed_us: i64) {
+    pub fn push(&mut self, table: &Table, cells: &[Cell<'_>], weight: i64, committed_us: i64) -> Result<()> {
         let (settings, rows) = (&self.settings, self.fields.rows());
         let only_key = settings.upsert_key.as_ref().filter(|_| weight < 0);
         let answer = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| {
             match (*origin, &mut column.kind) {
                 (Origin::Cell(at), _) if only_key.is_some_and(|key| !key.contains(&settings.read[at])) => column.append_filler(),
-                (Origin::Cell(at), _) => return append(column, cells.get(at).copied().flatten()),
-                (Origin::Database, _) => return append(column, Some(&settings.server.database)),
-                (Origin::Schema, _) => return append(column, Some(&table.schema)),
-                (Origin::Table, _) => return append(column, Some(&table.name)),
+                (Origin::Cell(at), _) => {
+                    return append(column, cells.get(at).copied().flatten(), table.columns[settings.read[at]].form);
+                }
+                (Origin::Database, _) => return append(column, Some(&settings.server.database), TextForm::default()),
+                (Origin::Schema, _) => return append(column, Some(&table.schema), TextForm::default()),
+                (Origin::Table, _) => return append(column, Some(&table.name), TextForm::default()),
                 (Origin::Committed, Kind::Timestamp(times, _)) => times.append_value(committed_us),
                 (Origin::Committed, _) => column.append_filler(),
             }
@@ -68,13 +75,20 @@ impl Batch {
                 self.rejected.push(Rejected { position: None, ..rejected(*flaw, &table.full_name(), 0, raw.as_bytes()) });
             }
         }
+        self.bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
+        if self.fields.rows() >= BATCH_ROWS || self.bytes >= BATCH_BYTES_MAX { self.seal() } else { Ok(()) }
     }
 
-    pub fn take(&mut self) -> Result<Option<SourceBatch>> {
-        if self.fields.rows() == 0 {
-            return Ok(None);
+    fn seal(&mut self) -> Result<()> {
+        if self.fields.rows() > 0 {
+            let (weights, rejected) = (Weights::from_vec(std::mem::take(&mut self.weights)), std::mem::take(&mut self.rejected));
+            self.full.push(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected });
+            self.bytes = 0;
         }
-        let (weights, rejected) = (Weights::from_vec(std::mem::take(&mut self.weights)), std::mem::take(&mut self.rejected));
-        Ok(Some(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected }))
+        Ok(())
+    }
+
+    pub fn take(&mut self) -> Result<Vec<SourceBatch>> {
+        self.seal().map(|()| std::mem::take(&mut self.full))
     }
 }

@@ -7,24 +7,28 @@ use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
 
+use super::definition::Definition;
 use crate::catalog::Attribute;
 use crate::connection::identifier;
 
 /// The storage format version.
 const LAYOUT: u64 = 1;
-/// The entries of a position. The tables are stored separately, as they change only until the hand-over ends.
+/// The entries of a position. The tables are stored separately, as they rarely change once the hand-over has ended.
 const VERSION: u64 = 0;
 const LOG: u64 = 1;
 const TABLES: u64 = 2;
+/// Stored before the capture begins, if a snapshot will follow: until then the tables look empty.
+const AWAITS_SNAPSHOT: u64 = 3;
 
+/// How far the sources of one slot have read. Each stores `log`, and its own tables.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Place {
-    pub log: LogPlace,
+pub struct Offset {
+    pub log: LogOffset,
     pub tables: Vec<Table>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LogPlace {
+pub struct LogOffset {
     /// The cluster's system identifier: LSNs mean nothing in another.
     pub system: u64,
     /// All transactions that were committed before this LSN are delivered.
@@ -32,6 +36,12 @@ pub struct LogPlace {
     /// A transaction that is delivered in part: the LSN of its commit, and how many of its changes.
     pub begun: Option<(u64, u64)>,
     pub phase: Phase,
+    /// The timeline that the LSNs belong to; 0 in older checkpoints.
+    #[serde(default)]
+    pub timeline: u32,
+    /// The snapshot may show commits up to this LSN.
+    #[serde(default)]
+    pub snapshot_lsn: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -45,6 +55,9 @@ pub enum Phase {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Table {
+    /// The index of its source among those of the slot.
+    #[serde(skip)]
+    pub member: usize,
     pub oid: u32,
     pub schema: String,
     pub name: String,
@@ -55,6 +68,9 @@ pub struct Table {
     pub key: Vec<Attribute>,
     /// The ranges read so far, in key order; empty in [`Phase::Log`].
     pub ranges: Vec<KeyRange>,
+    /// `None` in older checkpoints, and without a log.
+    #[serde(default)]
+    pub definition: Option<Definition>,
 }
 
 /// The keys after the previous range, all read in one transaction.
@@ -107,39 +123,63 @@ impl Table {
     }
 }
 
-impl Place {
-    /// `None`: the checkpoint was taken before the capture began.
-    pub fn read(position: &Position) -> Result<Option<Self>> {
+impl Offset {
+    /// One source's part. `None`: the checkpoint was taken before the capture began.
+    pub fn read(position: &Position, member: usize) -> Result<Option<Self>> {
         let Some(version) = position.get(&VERSION) else { return Ok(None) };
-        let tables = position.get(&TABLES).and_then(|tables| Vec::deserialize(tables).ok());
-        match (LogPlace::read(position), tables) {
-            (Some(log), Some(tables)) if *version == LAYOUT => Ok(Some(Self { log, tables })),
+        let tables = position.get(&TABLES).and_then(|tables| Vec::<Table>::deserialize(tables).ok());
+        match (LogOffset::read(position), tables) {
+            (Some(log), Some(tables)) if *version == LAYOUT => {
+                Ok(Some(Self { log, tables: tables.into_iter().map(|table| Table { member, ..table }).collect() }))
+            }
             _ => Err(Diagnostic::new(
                 Code::CheckpointDamaged,
-                format!("a position in PostgreSQL of layout {version} can't be read"),
+                format!("cannot read the stored PostgreSQL offset (format {version})"),
             )),
         }
     }
 
-    /// The entries of the position.
-    pub fn entries(&self, with_tables: bool) -> Vec<(u64, Value)> {
+    /// The entries of one source's position.
+    pub fn entries(&self, member: usize, with_tables: bool) -> Vec<(u64, Value)> {
         let mut entries = vec![(LOG, json!(self.log))];
         if with_tables {
-            entries.extend([(VERSION, json!(LAYOUT)), (TABLES, json!(self.tables))]);
+            let tables: Vec<_> = self.tables.iter().filter(|table| table.member == member).collect();
+            entries.extend([(VERSION, json!(LAYOUT)), (TABLES, json!(tables))]);
         }
         entries
     }
 }
 
-impl LogPlace {
+impl LogOffset {
+    /// The end of the log that the delivered rows depend on.
+    pub fn horizon(&self) -> u64 {
+        self.lsn.max(self.snapshot_lsn).max(self.begun.map_or(0, |(commit_lsn, _)| commit_lsn + 1))
+    }
+
     pub fn read(position: &Position) -> Option<Self> {
         Self::deserialize(position.get(&LOG)?).ok()
     }
 }
 
+/// The entry of a source that has yet to begin its snapshot.
+pub fn awaits_snapshot() -> (u64, Value) {
+    (AWAITS_SNAPSHOT, json!(true))
+}
+
+/// Whether the rows delivered up to this position are the tables as of one commit.
+pub fn is_consistent(position: &Position) -> bool {
+    LogOffset::read(position)
+        .map_or(!position.contains_key(&AWAITS_SNAPSHOT), |log| log.phase == Phase::Log && log.begun.is_none())
+}
+
 /// An LSN as PostgreSQL writes it.
 pub fn lsn_text(lsn: u64) -> String {
     format!("{:X}/{:X}", lsn >> 32, lsn as u32)
+}
+
+pub fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
 }
 
 #[cfg(test)]

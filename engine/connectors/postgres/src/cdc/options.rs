@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, SchemaRef};
-use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::OptionType::{self, Choice, Integer, Text};
+use tiderace_base::error::{Code, Diagnostic, Result, Span};
+use tiderace_connect::connect::OptionType::{self, Bool, Choice, Integer, Text};
+use tiderace_connect::connect::table_options::ALIGNMENT_DRIFT;
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
 
 use super::offset::Table;
@@ -18,16 +19,28 @@ const CHANGELOG_MODES: &[&str] = &["all", "upsert"];
 const CREATION: &[&str] = &["filtered", "disabled"];
 const CHUNK: &str = "scan.incremental.snapshot.chunk.size";
 const HEARTBEAT: &str = "heartbeat.interval.ms";
+const FAILOVER: &str = "debezium.slot.failover";
+pub const TAKE_OVER: &str = "slot.take-over";
+pub const IGNORE_UNLOGGED: &str = "scan.ignore-unlogged-changes";
 
 pub const OPTIONS: &[OptionSpec] = &[
-    required("hostname", "The primary server."),
-    optional("port", Integer, "5432", "Its port."),
-    required("username", "A role with REPLICATION that may read the tables."),
-    optional("password", Text, "", "Its password."),
-    required("database-name", "The database."),
-    required("schema-name", "The schema, or a regular expression."),
-    required("table-name", "The table, or a regular expression; it is matched once, at the job's first start."),
-    required("slot.name", "The replication slot, which no other source may use; created if it is missing."),
+    required("hostname", "The host name of the primary server."),
+    optional("port", Integer, "5432", "The server's port."),
+    required("username", "A role that has REPLICATION and can read the tables."),
+    optional("password", Text, "", "The role's password."),
+    required("database-name", "The database to read."),
+    required("schema-name", "A schema name or a regular expression."),
+    required("table-name", "A table name or a regular expression, matched once at the job's first start."),
+    required(
+        "slot.name",
+        "The replication slot; created if missing. Tables of one job that share a slot are read consistently with each other.",
+    ),
+    optional(
+        TAKE_OVER,
+        Bool,
+        "false",
+        "Let a first start use an existing slot that the job did not create. The slot's unread changes are discarded.",
+    ),
     optional(
         "changelog-mode",
         Choice(CHANGELOG_MODES),
@@ -38,56 +51,69 @@ pub const OPTIONS: &[OptionSpec] = &[
         "scan.startup.mode",
         Choice(STARTS),
         "initial",
-        "Snapshot and then log; the log from now; the log from where the slot stands; only the snapshot.",
+        "What to read: a snapshot and then the log, the log from now, the log from the slot's position, or only a snapshot.",
     ),
     optional(
-        "scan.incremental.snapshot.enabled",
-        Choice(&["true"]),
-        "true",
-        "A snapshot always goes on where a checkpoint left it.",
+        IGNORE_UNLOGGED,
+        Bool,
+        "false",
+        "Continue when rows enter or leave the table without being logged: partitions that are dropped, detached, attached or \
+         unlogged, and child tables.",
     ),
-    optional(CHUNK, Integer, "8096", "Rows that one query of the snapshot reads."),
-    optional("decoding.plugin.name", Choice(&["pgoutput"]), "pgoutput", "The plugin that every server has."),
-    optional("connect.timeout", OptionType::Duration, "30 s", "For connecting and logging in."),
+    optional("scan.incremental.snapshot.enabled", Choice(&["true"]), "true", "Snapshots always resume from the last checkpoint."),
+    optional(CHUNK, Integer, "8096", "Rows per snapshot query."),
+    optional("decoding.plugin.name", Choice(&["pgoutput"]), "pgoutput", "The logical decoding plugin."),
+    optional("connect.timeout", OptionType::Duration, "30 s", "Timeout for connecting and logging in."),
     optional(
         HEARTBEAT,
         Text,
         "10 s",
-        "How often the server is told that the job lives: a duration or milliseconds, at most a minute.",
+        "The interval of status updates to the server: a duration or milliseconds, at most a minute.",
     ),
-    optional("debezium.publication.name", Text, "", "The publication; the slot's name when left out."),
+    optional("debezium.publication.name", Text, "", "The publication to read. Defaults to the slot's name."),
     optional(
         "debezium.publication.autocreate.mode",
         Choice(CREATION),
         "filtered",
-        "Whether a missing publication is created for the tables.",
+        "Whether to create the publication if it is missing.",
     ),
-    optional("debezium.database.sslmode", Choice(MODES), "prefer", "As in libpq."),
-    optional("debezium.database.sslrootcert", Text, "", "The trusted certificates, PEM or its file; the system's when left out."),
-    optional("debezium.database.sslcert", Text, "", "The client's certificate, PEM or its file."),
-    optional("debezium.database.sslkey", Text, "", "Its key, PEM or its file."),
+    optional(FAILOVER, Bool, "true", "Create the slot so that standbys can synchronize it (PostgreSQL 17 and later)."),
+    optional("debezium.database.sslmode", Choice(MODES), "prefer", "The TLS mode, as in libpq."),
+    optional(
+        "debezium.database.sslrootcert",
+        Text,
+        "",
+        "Trusted CA certificates, as PEM or a file path. Defaults to the system's.",
+    ),
+    optional("debezium.database.sslcert", Text, "", "The client certificate, as PEM or a file path."),
+    optional("debezium.database.sslkey", Text, "", "The client certificate's private key, as PEM or a file path."),
     refused("debezium.*", "Refused: the log is read without Debezium."),
-    refused(
-        "scan.incremental.*",
-        "Refused: one reader takes the snapshot along the primary key, and the hand-over is always exact.",
-    ),
+    refused("scan.incremental.*", "Refused: one reader takes the snapshot in primary key order, and no change is read twice."),
     refused("chunk-*", "Refused: each chunk begins where the last one ended."),
     refused("scan.snapshot.fetch.size", "Refused: rows are streamed."),
-    refused(
-        "scan.lsn-commit.checkpoints-num-delay",
-        "Refused: a job goes on from its newest checkpoint, so the slot follows that.",
-    ),
+    refused("scan.lsn-commit.checkpoints-num-delay", "Refused: the slot always advances to the latest checkpoint."),
     refused("scan.newly-added-table.enabled", "Refused: tables are matched once, at the job's first start."),
     refused("scan.include-partitioned-tables.enabled", "Refused: a partitioned table is always read as one table."),
-    refused("scan.read-changelog-as-append-only.enabled", "Refused: changes are read as changes."),
-    refused("server-time-zone", "Refused: sessions are in UTC."),
-    refused("connect.max-retries", "Refused: a running job waits for its server."),
-    refused("connection.pool.size", "Refused: a source keeps two connections."),
+    refused("scan.read-changelog-as-append-only.enabled", "Refused: updates and deletes are never turned into inserts."),
+    refused("server-time-zone", "Refused: sessions always use UTC."),
+    refused("connect.max-retries", "Refused: a running job retries until the server is back."),
+    refused("connection.pool.size", "Refused: each slot uses two connections."),
 ];
 
 /// The address may change: the checkpoint identifies the cluster.
-pub const RUNTIME_OPTIONS: &[&str] =
-    &["hostname", "port", "username", "password", "connect.timeout", "debezium.database.*", CHUNK, HEARTBEAT];
+pub const RUNTIME_OPTIONS: &[&str] = &[
+    "hostname",
+    "port",
+    "username",
+    "password",
+    "connect.timeout",
+    "debezium.database.*",
+    CHUNK,
+    HEARTBEAT,
+    FAILOVER,
+    TAKE_OVER,
+    IGNORE_UNLOGGED,
+];
 
 pub const METADATA: &[(&str, &str)] =
     &[("database_name", "STRING"), ("schema_name", "STRING"), ("table_name", "STRING"), ("op_ts", "TIMESTAMP_LTZ(3)")];
@@ -119,20 +145,29 @@ pub enum Origin {
 
 #[derive(Debug)]
 pub struct Settings {
+    /// The table's name in the job, and where its `slot.name` is.
+    pub name: String,
+    pub span: Option<Span>,
     pub server: Server,
     pub schema_name: String,
     pub table_name: String,
     pub slot: String,
     pub publication: String,
     pub creates_publication: bool,
+    pub takes_over: bool,
+    pub has_failover: bool,
+    pub ignores_unlogged: bool,
+    /// Whether watermark alignment may pause it.
+    pub is_aligned: bool,
     pub start: Start,
     pub chunk_rows: u64,
     pub heartbeat: Duration,
     /// The delivered columns.
     pub schema: SchemaRef,
     pub origins: Vec<Origin>,
-    /// The names of all physical columns; which of them the plan needs; which are the key, if changes are upserts.
+    /// The names and types of all physical columns; which of them the plan needs; which are the key, if changes are upserts.
     pub declared: Vec<String>,
+    pub declared_types: Vec<DataType>,
     pub read: Vec<usize>,
     pub upsert_key: Option<Vec<usize>>,
 }
@@ -153,8 +188,9 @@ fn server(options: &Options) -> Result<Server> {
         tls: Tls { mode, roots: pem("sslrootcert"), certificate: pem("sslcert"), key: pem("sslkey") },
         connect_timeout: options.duration("connect.timeout")?.unwrap_or(CONNECT_TIMEOUT),
         // Back-pressure can prolong a snapshot query indefinitely.
-        settings: vec![("statement_timeout", "0".to_owned())],
+        settings: vec![("statement_timeout".to_owned(), "0".to_owned())],
         is_secret: options.secret_name("hostname").is_some(),
+        ..Server::default()
     })
 }
 
@@ -166,13 +202,13 @@ impl Settings {
         options.choice("changelog-mode", CHANGELOG_MODES)?;
         options
             .choice("decoding.plugin.name", &["pgoutput"])
-            .map_err(|e| e.hint("it is part of PostgreSQL and needs no extension"))?;
+            .map_err(|e| e.hint("pgoutput is part of PostgreSQL and needs no extension"))?;
         options
             .choice("scan.incremental.snapshot.enabled", &["true"])
-            .map_err(|e| e.hint("there is no other kind of snapshot: leave it out"))?;
+            .map_err(|e| e.hint("snapshots are always incremental; remove the option"))?;
         let slot = options.required("slot.name")?.to_owned();
         if !(1..64).contains(&slot.len()) || !slot.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
-            return Err(options.invalid("slot.name", "must be at most 63 small letters, digits and underscores"));
+            return Err(options.invalid("slot.name", "must consist of 1 to 63 lowercase letters, digits and underscores"));
         }
         let heartbeat = options.parsed(HEARTBEAT, "between 1 ms and 1 min", |text| {
             let time = text.parse().ok().map(Duration::from_millis).or_else(|| tiderace_connect::connect::parse_duration(text));
@@ -182,25 +218,34 @@ impl Settings {
         let physical = |at: usize| declared.iter().position(|name| name == table.schema.field(at).name());
         let (mut read, mut origins) = (Vec::new(), Vec::new());
         for (at, field) in table.schema.fields().iter().enumerate() {
-            let unfit = |why: &str| Diagnostic::new(Code::UnsupportedSchema, format!("column '{}' {why}", field.name()));
+            let invalid = |why: &str| Diagnostic::new(Code::UnsupportedSchema, format!("column '{}' {why}", field.name()));
             origins.push(match table.metadata.iter().find(|(of, _)| *of == at).map(|(_, key)| key.as_str()) {
                 Some("database_name") => Origin::Database,
                 Some("schema_name") => Origin::Schema,
                 Some("table_name") => Origin::Table,
-                Some(_) if !matches!(field.data_type(), DataType::Timestamp(..)) => return Err(unfit("must be a TIMESTAMP_LTZ")),
+                Some(_) if !matches!(field.data_type(), DataType::Timestamp(..)) => {
+                    return Err(invalid("must be a TIMESTAMP_LTZ"));
+                }
                 Some(_) if is_upsert(options) => Origin::Committed,
                 Some(_) => {
-                    let error = unfit("can't be retracted: the log doesn't say when an old row was written");
-                    return Err(error.hint("'changelog-mode' = 'upsert' keeps each row with its time"));
+                    let error = invalid("cannot be retracted, because the log has no commit time for old rows");
+                    return Err(error.hint("set 'changelog-mode' = 'upsert', which stores each row with its commit time"));
                 }
                 None => {
-                    read.push(physical(at).ok_or_else(|| unfit("is not declared"))?);
+                    read.push(physical(at).ok_or_else(|| invalid("is not declared"))?);
                     Origin::Cell(read.len() - 1)
                 }
             });
         }
         Ok(Self {
+            name: table.name.to_owned(),
+            span: options.span("slot.name"),
             server: server(options)?,
+            takes_over: options.bool(TAKE_OVER)?.unwrap_or(false),
+            has_failover: options.bool(FAILOVER)?.unwrap_or(true),
+            ignores_unlogged: options.bool(IGNORE_UNLOGGED)?.unwrap_or(false),
+            is_aligned: options.iter().any(|(key, _)| key == ALIGNMENT_DRIFT),
+            declared_types: table.physical.fields().iter().map(|field| field.data_type().clone()).collect(),
             schema_name: options.required("schema-name")?.to_owned(),
             table_name: options.required("table-name")?.to_owned(),
             publication: options.text("debezium.publication.name").unwrap_or(&slot).to_owned(),

@@ -83,7 +83,7 @@ impl<'a> Message<'a> {
                     match body.u8()? {
                         b'N' => change.new = Some(tuple(&mut body)?),
                         part @ (b'K' | b'O') => (change.old, change.lacks_old) = (Some(tuple(&mut body)?), part == b'K'),
-                        _ => return Err(Fault::garbled()),
+                        _ => return Err(Fault::protocol()),
                     }
                 }
                 Self::Change(change)
@@ -93,7 +93,7 @@ impl<'a> Message<'a> {
                 Self::Truncate((0..count).map(|_| body.u32()).collect::<PgResult<_>>()?)
             }
             b'O' | b'Y' => Self::Other,
-            _ => return Err(Fault::garbled()),
+            _ => return Err(Fault::protocol()),
         })
     }
 }
@@ -103,7 +103,7 @@ fn tuple<'a>(body: &mut Body<'a>) -> PgResult<Tuple<'a>> {
         b'n' => Ok(Some(None)),
         b'u' => Ok(None),
         b't' => body.cell().map(Some),
-        _ => Err(Fault::garbled()),
+        _ => Err(Fault::protocol()),
     });
     values.collect()
 }

@@ -1,181 +1,186 @@
-//! What a capture needs on the server: tables that log enough, a publication, a slot.
+//! What a capture needs on the server: tables that log enough, and a slot that has all changes.
+
+use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
 
-use super::offset::{Table, lsn_text};
+use super::offset::{LogOffset, Table, lsn_text, parse_lsn};
 use super::options::{Settings, Start};
-use super::slot::CREATED_HERE;
 use crate::catalog::{attributes, find};
-use crate::connection::{Connection, identifier, list, literal, parsed};
-use crate::fault::{Fault, PgResult, Stop, pause};
+use crate::connection::{Connection, list, literal, parsed};
+use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
 
 /// The maximum number of tables that the names of one source may match.
 const TABLES_MAX: usize = 1024;
 /// A slot that keeps more WAL than this is reported in the log.
 const RETAINED_BYTES_WARNED: u64 = 1 << 30;
+/// A wait for open transactions is reported after this time.
+const WAIT_REPORTED: Duration = Duration::from_secs(2);
 /// The SQLSTATE of a slot that another connection reads.
 pub const IN_USE: &str = "55006";
+/// From this version on, the server refuses updates and deletes of a published table with `REPLICA IDENTITY FULL` unless all its
+/// generated columns are published.
+pub const NEEDS_GENERATED_COLUMNS: u32 = 180_000;
+/// From this version on, slots can be synchronized to standbys.
+const HAS_FAILOVER_SLOTS: u32 = 170_000;
 
-fn unfit(message: String, hint: impl Into<String>) -> Fault {
+pub fn not_set_up(message: String, hint: impl Into<String>) -> Fault {
     Diagnostic::new(Code::CaptureNotSetUp, message).hint(hint).into()
 }
 
-pub const NEW_SNAPSHOT: &str =
-    "only a new snapshot gives right results: start the job with a new checkpoint directory, into empty targets";
+pub const NEW_SNAPSHOT: &str = "take a new snapshot: start the job with a new checkpoint directory and empty targets";
 
 pub fn gone(message: String) -> Fault {
     Diagnostic::new(Code::ChangesGone, message).hint(NEW_SNAPSHOT).into()
 }
 
+/// A condition on `column`: that it is `name`, or else, if no row of `exact` has that name, that it matches it as a pattern.
+fn named(connection: &mut Connection, column: &str, name: &str, exact: &str) -> PgResult<String> {
+    let is_equal = format!("{column} = {}", literal(name));
+    let exists: bool = connection.value(&format!("SELECT EXISTS (SELECT FROM {exact} AND {is_equal})::text"))?;
+    Ok(if exists { is_equal } else { format!("{column} ~ {}", literal(&format!("^(?:{name})$"))) })
+}
+
 /// The tables that the options name.
-pub fn tables(connection: &mut Connection, settings: &Settings) -> PgResult<Vec<Table>> {
-    let named =
-        |column: &str, name: &str| format!("({column} = {} OR {column} ~ {})", literal(name), literal(&format!("^(?:{name})$")));
+pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -> PgResult<Vec<Table>> {
+    let schemas = named(connection, "nspname", &settings.schema_name, "pg_namespace WHERE true")?;
+    let candidates = format!("pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p') AND {schemas}");
+    let names = named(connection, "relname", &settings.table_name, &candidates)?;
     let found = connection.rows(&format!(
-        "WITH named AS (SELECT c.oid, nspname, relname, relkind FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
-           WHERE relkind IN ('r', 'p') AND {} AND {}) \
+        "WITH named AS (SELECT c.oid, nspname, relname, relkind FROM {candidates} AND {names}) \
          SELECT * FROM named t WHERE NOT EXISTS \
            (SELECT FROM pg_partition_ancestors(t.oid) a JOIN named ON named.oid = a.relid WHERE a.relid <> t.oid) \
-         ORDER BY 2, 3 LIMIT {TABLES_MAX} + 1",
-        named("nspname", &settings.schema_name),
-        named("relname", &settings.table_name),
+         ORDER BY 2, 3 LIMIT {TABLES_MAX} + 1"
     ))?;
     if !(1..=TABLES_MAX).contains(&found.len()) {
         let count = if found.is_empty() { "no table".to_owned() } else { format!("more than {TABLES_MAX} tables") };
         let message = format!("{} has {count} named {}.{}", settings.server, settings.schema_name, settings.table_name);
-        return Err(unfit(message, "'schema-name' and 'table-name' are names or regular expressions, and case counts"));
+        return Err(not_set_up(message, "'schema-name' and 'table-name' are case-sensitive names or regular expressions"));
     }
     let mut tables = Vec::new();
     for [oid, schema, name, kind] in found {
         let oid = parsed(&oid)?;
         let all = attributes(connection, oid)?;
         let columns = settings.declared.iter().map(|column| find(&all, column, &name).cloned()).collect::<Result<_, _>>()?;
-        let mut key: Vec<_> = all.into_iter().filter(|attribute| attribute.key_place.is_some()).collect();
-        key.sort_by_key(|attribute| attribute.key_place);
-        let table = Table { oid, schema, name, is_partitioned: kind == "p", columns, key, ranges: Vec::new() };
-        check_table(connection, settings, &table)?;
+        let mut key: Vec<_> = all.into_iter().filter(|attribute| attribute.key_index.is_some()).collect();
+        key.sort_by_key(|attribute| attribute.key_index);
+        let table =
+            Table { member, oid, schema, name, is_partitioned: kind == "p", columns, key, ranges: Vec::new(), definition: None };
+        check_key(settings, &table)?;
+        if settings.start != Start::Snapshot {
+            check_logging(connection, settings, &table)?;
+        }
         tables.push(table);
     }
     Ok(tables)
 }
 
-fn check_table(connection: &mut Connection, settings: &Settings, table: &Table) -> PgResult<()> {
+fn check_key(settings: &Settings, table: &Table) -> PgResult<()> {
     let name = table.full_name();
     if table.key.is_empty() && settings.start.has_snapshot() {
-        return Err(unfit(
-            format!("table {name} has no primary key, or a deferrable one"),
-            "the snapshot is read in the order of that key: add one",
-        ));
+        let message = format!("table {name} has no primary key, or only a deferrable one");
+        return Err(not_set_up(message, "add a primary key; the snapshot is read in its order"));
     }
     if let Some(declared) = &settings.upsert_key
-        && (declared.len() != table.key.len() || declared.iter().any(|at| table.columns[*at].key_place.is_none()))
+        && (declared.len() != table.key.len() || declared.iter().any(|at| table.columns[*at].key_index.is_none()))
     {
         let key = list(table.key.iter().map(|attribute| attribute.name.clone()));
-        return Err(unfit(format!("the primary key of {name} is ({key}), and another is declared"), "declare that one"));
+        let message = format!("the declared primary key differs from that of {name}, which is ({key})");
+        return Err(not_set_up(message, "declare the same primary key as in PostgreSQL"));
     }
-    if settings.start == Start::Snapshot {
-        return Ok(());
-    }
+    Ok(())
+}
+
+/// A condition on `pg_class c`: that it is the table or one of its partitions with rows.
+pub fn is_part_of(oid: u32) -> String {
+    format!("(c.oid = {oid} OR c.oid IN (SELECT relid FROM pg_partition_tree({oid}) WHERE isleaf))")
+}
+
+/// Whether this version logs NULL for a column whose constant default was added after the row was written.
+fn omits_added_defaults(version: u32) -> bool {
+    matches!(version, 150_000..150_006 | 160_000..160_002)
+}
+
+/// How to make a table log whole old rows without blocking its updates.
+pub fn full_identity_hint(name: &str, version: u32) -> String {
+    let caution =
+        " (if it has generated columns, all must be STORED, and its publications need publish_generated_columns = stored)";
+    format!("run ALTER TABLE {name} REPLICA IDENTITY FULL{}", if version >= NEEDS_GENERATED_COLUMNS { caution } else { "" })
+}
+
+fn check_logging(connection: &mut Connection, settings: &Settings, table: &Table) -> PgResult<()> {
+    let (name, version, is_upsert) = (table.full_name(), connection.version()?, settings.upsert_key.is_some());
     if let Some(column) = table.columns.iter().chain(&table.key).find(|attribute| attribute.is_generated) {
-        let message = format!("column '{}' of {name} is generated, and the log doesn't have it", column.name);
-        return Err(unfit(message, "declare it as a computed column: name AS expression"));
+        let message = format!("cannot capture generated column '{}' of {name}", column.name);
+        return Err(not_set_up(message, "declare it as a computed column: name AS expression"));
     }
-    let (oid, enough) = (table.oid, if settings.upsert_key.is_some() { "'f', 'd'" } else { "'f'" });
-    let mut lacking = connection.rows(&format!(
-        "SELECT oid::regclass FROM pg_class WHERE relreplident NOT IN ({enough}) \
-         AND (oid = {oid} OR oid IN (SELECT relid FROM pg_partition_tree({oid}) WHERE isleaf)) LIMIT 1"
-    ))?;
-    let Some([name]) = lacking.pop() else { return Ok(()) };
-    let or =
-        if settings.upsert_key.is_some() { "" } else { ", or set 'changelog-mode' = 'upsert', which keeps the rows as state" };
-    Err(unfit(format!("table {name} doesn't log its old rows"), format!("run ALTER TABLE {name} REPLICA IDENTITY FULL{or}")))
-}
-
-/// Finds a table whose changes are not all published.
-pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> PgResult<Option<&'t Table>> {
-    // Row filters came with version 15.
-    let published = connection.rows(&format!(
-        "SELECT c.oid FROM pg_publication_tables t JOIN pg_publication USING (pubname) JOIN pg_namespace n ON nspname = schemaname \
-           JOIN pg_class c ON relnamespace = n.oid AND relname = tablename \
-         WHERE pubname = {} AND pubinsert AND pubupdate AND pubdelete AND pubtruncate AND to_jsonb(t) ->> 'rowfilter' IS NULL \
-           AND c.oid IN ({})",
-        literal(&settings.publication),
-        list(tables.iter().map(|table| table.oid.to_string())),
-    ))?;
-    Ok(tables.iter().find(|table| !published.contains(&[table.oid.to_string()])))
-}
-
-/// Finds a column in use whose name now belongs to a different column. The log has only names, and no changes for the new values.
-pub fn replaced<'t>(
-    connection: &mut Connection,
-    settings: &Settings,
-    tables: &'t [Table],
-) -> PgResult<Option<(&'t Table, String)>> {
-    let known = list(tables.iter().flat_map(|table| {
-        settings.cells(table).filter_map(move |of| Some(format!("({}, {}, {})", table.oid, literal(&of.name), of.number?)))
-    }));
-    if known.is_empty() {
-        return Ok(None);
-    }
-    let mut found = connection.rows(&format!(
-        "SELECT attrelid, attname FROM pg_attribute JOIN (VALUES {known}) k \
-           ON attrelid = column1::oid AND attname = column2::name WHERE attnum <> column3 LIMIT 1"
-    ))?;
-    Ok(found.pop().and_then(|[oid, name]| Some((tables.iter().find(|table| table.oid.to_string() == oid)?, name))))
-}
-
-/// Creates the publication unless it exists.
-pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table]) -> PgResult<()> {
-    let level: String = connection.value("SHOW wal_level")?;
-    if level != "logical" {
-        let message = format!("{} has wal_level = {level}", settings.server);
-        return Err(unfit(message, "run ALTER SYSTEM SET wal_level = logical, and restart the server"));
-    }
-    let name = identifier(&settings.publication);
-    if connection
-        .value::<u64>(&format!("SELECT count(*) FROM pg_publication WHERE pubname = {}", literal(&settings.publication)))?
-        == 0
+    let parts = is_part_of(table.oid);
+    let find_column = |connection: &mut Connection, condition: &str| {
+        let from = format!("pg_class c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped WHERE {parts}");
+        connection.rows(&format!("SELECT attname FROM {from} AND {condition} LIMIT 1")).map(|mut found| found.pop())
+    };
+    if version >= NEEDS_GENERATED_COLUMNS
+        && let Some([column]) =
+            find_column(connection, &format!("attgenerated = 'v' AND (relreplident = 'f' OR NOT {is_upsert})"))?
     {
-        let create = format!(
-            "CREATE PUBLICATION {name} FOR TABLE {} WITH (publish_via_partition_root)",
-            list(tables.iter().map(Table::alone))
+        let message = format!(
+            "table {name} has the virtual generated column '{column}'; with REPLICA IDENTITY FULL, publishing the table would make \
+             all its updates and deletes fail"
         );
-        let missing = || {
-            unfit(
-                format!("publication {name} is missing, and the job may not create it"),
-                format!("let the tables' owner run {create}"),
-            )
-        };
-        if !settings.creates_publication {
-            return Err(missing());
-        }
-        // A publication with another name may serve several slots.
-        let comment = if settings.publication == settings.slot { CREATED_HERE } else { "" };
-        connection
-            .execute(&format!("{create}; COMMENT ON PUBLICATION {name} IS '{comment}'"))
-            .map_err(|fault| if fault.has_state("42501") { missing() } else { fault })?;
+        return Err(not_set_up(
+            message,
+            "use REPLICA IDENTITY DEFAULT with 'changelog-mode' = 'upsert', or make the column STORED",
+        ));
     }
-    let Some(table) = unpublished(connection, settings, tables)? else { return Ok(()) };
-    Err(unfit(
-        format!("publication {name} doesn't have all changes of {}", table.full_name()),
-        "each source needs a 'slot.name' of its own; a publication that you made must have the table without a filter, all four \
-         operations and, for partitions, publish_via_partition_root",
-    ))
+    let mut lacking = connection.rows(&format!(
+        "SELECT oid::regclass FROM pg_class c WHERE relreplident <> 'f' AND NOT ({is_upsert} AND relreplident = 'd') AND {parts} LIMIT 1"
+    ))?;
+    if let Some([name]) = lacking.pop() {
+        let or = if is_upsert { "" } else { ", or set 'changelog-mode' = 'upsert', which keeps the rows as state" };
+        return Err(not_set_up(format!("table {name} does not log old rows"), full_identity_hint(&name, version) + or));
+    }
+    let is_read = format!("attname = ANY (ARRAY[{}]::name[])", list(settings.cells(table).map(|column| literal(&column.name))));
+    if omits_added_defaults(version)
+        && !is_upsert
+        && let Some([column]) = find_column(connection, &format!("atthasmissing AND {is_read}"))?
+    {
+        let message = format!(
+            "column '{column}' of {name} was added with a default, which PostgreSQL {}.{} logs as NULL in old rows",
+            version / 10_000,
+            version % 10_000
+        );
+        return Err(not_set_up(message, format!("upgrade to PostgreSQL 15.6, 16.2 or later, or run VACUUM FULL {name}")));
+    }
+    let has_toast = "EXISTS (SELECT WHERE pg_relation_size(nullif(reltoastrelid, 0)) > 0)";
+    if is_upsert
+        && let Some([column]) =
+            find_column(connection, &format!("relreplident <> 'f' AND attlen < 0 AND {is_read} AND {has_toast}"))?
+    {
+        let hint = full_identity_hint(&name, version);
+        tracing::warn!(table = name, column, "an update that leaves a TOASTed value unchanged will stop the job; {hint}");
+    }
+    Ok(())
 }
 
 /// Waits until all transactions that have written so far are seen as finished by all sessions.
-pub fn await_writers(connection: &mut Connection, stop: &Stop) -> PgResult<()> {
-    let newest: u64 = connection.value("SELECT txid_current()")?;
+pub fn await_writers(connection: &mut Connection, waiting: &Waiting, stop: &Stop) -> PgResult<()> {
+    let (newest, began) = (connection.value::<u64>("SELECT txid_current()")?, Instant::now());
     for round in 0.. {
         let oldest: u64 = connection.value("SELECT txid_snapshot_xmin(txid_current_snapshot())")?;
         if oldest > newest {
             break;
         }
-        if round % 64 == 63 {
-            tracing::warn!(xid = oldest, "change data capture waits for an open transaction in PostgreSQL before it begins");
+        if began.elapsed() >= WAIT_REPORTED {
+            let mut found = connection.rows(&format!(
+                "SELECT format(' (process %s, database %s)', pid, datname) FROM pg_stat_activity WHERE backend_xid::text = '{}'",
+                oldest as u32
+            ))?;
+            let [session] = found.pop().unwrap_or_default();
+            waiting.set(Some(format!("open transaction {oldest} in PostgreSQL{session} to end before the capture starts")));
         }
         pause((round / 16).min(3), stop)?;
     }
+    waiting.set(None);
     Ok(())
 }
 
@@ -188,21 +193,22 @@ pub struct Slot {
 
 pub fn slot(connection: &mut Connection, name: &str) -> PgResult<Option<Slot>> {
     let mut rows = connection.rows(&format!(
-        "SELECT coalesce(confirmed_flush_lsn - '0/0', 0), active, wal_status, plugin = 'pgoutput' AND database = current_database(), \
-           pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots WHERE slot_name = {}",
+        "SELECT coalesce(confirmed_flush_lsn - '0/0', 0), active, \
+           wal_status = 'lost' OR to_jsonb(s) ->> 'invalidation_reason' IS NOT NULL, plugin = 'pgoutput' AND database = current_database(), \
+           pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots s WHERE slot_name = {}",
         literal(name)
     ))?;
-    let Some([confirmed, active, status, fits, retained]) = rows.pop() else { return Ok(None) };
+    let Some([confirmed, active, is_lost, fits, retained]) = rows.pop() else { return Ok(None) };
     if fits != "t" {
-        return Err(unfit(format!("slot '{name}' is of another database or plugin"), "choose another 'slot.name'"));
+        return Err(not_set_up(format!("slot '{name}' belongs to another database or plugin"), "use a different 'slot.name'"));
     }
-    if status == "lost" {
+    if is_lost == "t" {
         return Err(gone(format!(
-            "the server has removed WAL that slot '{name}' needs (max_slot_wal_keep_size); the slot can only be dropped"
+            "the server has invalidated slot '{name}' (see max_slot_wal_keep_size and idle_replication_slot_timeout), so it must be dropped"
         )));
     }
     if let Some(retained_bytes) = retained.parse::<u64>().ok().filter(|bytes| *bytes > RETAINED_BYTES_WARNED) {
-        tracing::warn!(slot = name, retained_bytes, "PostgreSQL keeps much WAL for this job");
+        tracing::warn!(slot = name, retained_bytes, "the replication slot retains more than 1 GiB of WAL");
     }
     Ok(Some(Slot { confirmed: parsed(&confirmed)?, is_active: active == "t" }))
 }
@@ -213,35 +219,71 @@ pub fn take_slot(connection: &mut Connection, settings: &Settings) -> PgResult<u
     if connection.value::<String>("SHOW max_slot_wal_keep_size")? == "-1" {
         tracing::warn!(
             slot = name,
-            "max_slot_wal_keep_size is not set: while this job doesn't run, PostgreSQL keeps WAL without a limit"
+            "max_slot_wal_keep_size is not set, so PostgreSQL retains WAL without limit while this job is stopped"
         );
     }
     match slot(connection, name)? {
-        Some(Slot { is_active: true, .. }) => {
-            Err(Fault::Refused { state: IN_USE.into(), message: format!("slot '{name}' is in use") })
-        }
+        Some(Slot { is_active: true, .. }) => Err(in_use(name)),
         Some(slot) => Ok(slot.confirmed),
-        None if settings.start == Start::Committed => {
-            Err(unfit(format!("there is no slot '{name}'"), "'committed-offset' goes on where an existing slot stands"))
+        None if settings.start == Start::Committed => Err(no_slot(name)),
+        None => {
+            let failover =
+                if settings.has_failover && connection.version()? >= HAS_FAILOVER_SLOTS { ", failover => true" } else { "" };
+            connection.value(&format!(
+                "SELECT lsn - '0/0' FROM pg_create_logical_replication_slot({}, 'pgoutput'{failover})",
+                literal(name)
+            ))
         }
-        None => connection
-            .value(&format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot({}, 'pgoutput')", literal(name))),
     }
+}
+
+pub fn in_use(slot: &str) -> Fault {
+    Fault::Refused { state: IN_USE.into(), message: format!("slot '{slot}' is in use") }
+}
+
+pub fn no_slot(slot: &str) -> Fault {
+    not_set_up(format!("slot '{slot}' does not exist"), "'committed-offset' resumes from an existing slot")
 }
 
 /// Fails unless the slot has all changes from `lsn` on. The server itself would silently start later.
 pub fn check_slot(connection: &mut Connection, name: &str, lsn: u64) -> PgResult<()> {
     let needed = lsn_text(lsn);
     match slot(connection, name)? {
-        None => Err(gone(format!("slot '{name}' is gone, and with it the changes since {needed}"))),
+        None => Err(gone(format!("slot '{name}' no longer exists, so the changes since {needed} are lost"))),
         Some(slot) if slot.confirmed > lsn => Err(gone(format!(
-            "slot '{name}' stands at {}, and the job needs the changes since {needed}: another reader has used the slot, it was \
-             created anew, or the checkpoint is an old copy",
+            "slot '{name}' is at {}, but the job needs the changes since {needed}: another reader has used the slot, the slot was \
+             recreated, or the checkpoint is an old copy",
             lsn_text(slot.confirmed)
         ))),
-        Some(_) if connection.value::<u64>("SELECT pg_current_wal_insert_lsn() - '0/0'")? < lsn => {
-            Err(gone(format!("the server's log ends before {needed}, which the job has read: the server was set back")))
-        }
+        Some(_) if connection.value::<u64>("SELECT pg_current_wal_insert_lsn() - '0/0'")? < lsn => Err(gone(format!(
+            "the job has read up to {needed}, but the server's log ends earlier: the server was restored or failed over"
+        ))),
         Some(_) => Ok(()),
     }
+}
+
+/// Fails unless all that the job has read is in the history of the server's timeline. After a failover, LSNs past the fork name
+/// other transactions.
+pub fn check_timeline(stream: &mut Connection, read: &LogOffset, current: u32) -> PgResult<()> {
+    if read.timeline == 0 || read.timeline == current {
+        return Ok(());
+    }
+    let mut history = String::new();
+    if current > read.timeline {
+        [_, history] = stream.rows(&format!("TIMELINE_HISTORY {current}"))?.pop().ok_or_else(Fault::protocol)?;
+    }
+    let fork = history.lines().find_map(|line| {
+        let mut fields = line.split_whitespace();
+        fields.next().filter(|timeline| timeline.parse() == Ok(read.timeline)).and(fields.next()).and_then(parse_lsn)
+    });
+    let how = match fork {
+        Some(fork) if fork >= read.horizon() => return Ok(()),
+        Some(fork) => format!("forked from it at {}", lsn_text(fork)),
+        None => "does not descend from it".to_owned(),
+    };
+    Err(gone(format!(
+        "the job has read timeline {} up to {}, but the server's timeline {current} {how}: a failover or restore lost transactions",
+        read.timeline,
+        lsn_text(read.horizon())
+    )))
 }

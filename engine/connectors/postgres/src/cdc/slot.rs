@@ -7,6 +7,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::Slot;
 
 use super::options::{Settings, Start};
+use super::publication::CREATED_HERE;
 use super::setup::IN_USE;
 use crate::connection::{Connection, identifier, literal, parsed};
 use crate::fault::{PgResult, Stop, pause};
@@ -18,8 +19,6 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 const DROP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The SQLSTATE when another worker has dropped the slot first.
 const UNDEFINED_OBJECT: &str = "42704";
-/// The comment of a publication that a job has created. Stored in databases.
-pub const CREATED_HERE: &str = "created by Tiderace; dropped with the slot of the same name";
 
 fn name(settings: &Settings) -> String {
     format!("replication slot '{}' of {}", settings.slot, settings.server)
@@ -52,7 +51,7 @@ impl Retained {
             }
             if self.slot(settings).is_some() {
                 // The capture reports outages; the last figure stays.
-                let _away = Connection::open(&settings.server, stop).and_then(|mut sql| self.measure(&mut sql, settings));
+                let _unavailable = Connection::open(&settings.server, stop).and_then(|mut sql| self.measure(&mut sql, settings));
             }
         }
     }
@@ -63,8 +62,8 @@ pub fn remove(settings: &Settings) -> PgResult<String> {
     let kept = |why: &str, hint: String| Diagnostic::new(Code::DatabaseRefused, format!("{} {why}", name(settings))).hint(hint);
     let slot = literal(&settings.slot);
     if settings.start == Start::Committed {
-        let hint = format!("if nobody needs it: SELECT pg_drop_replication_slot({slot})");
-        return Err(kept("was there before the job ('committed-offset')", hint).into());
+        let hint = format!("if it is no longer needed, run SELECT pg_drop_replication_slot({slot})");
+        return Err(kept("was not dropped, because the job did not create it ('committed-offset')", hint).into());
     }
     let began = Instant::now();
     let stop: Stop = Arc::new(move || began.elapsed() > 2 * DROP_WAIT_MAX);
@@ -76,7 +75,9 @@ pub fn remove(settings: &Settings) -> PgResult<String> {
     let dropped = loop {
         match connection.rows::<1>(&statement) {
             Err(fault) if fault.has_state(IN_USE) && began.elapsed() > DROP_WAIT_MAX => {
-                return Err(kept("is being read", "stop the job first; or another job has the same 'slot.name'".into()).into());
+                return Err(
+                    kept("is in use", "stop the job first, and check that no other job has the same 'slot.name'".into()).into()
+                );
             }
             Err(fault) if fault.has_state(IN_USE) || fault.has_state(UNDEFINED_OBJECT) => {
                 connection.until(b'Z').and_then(|()| pause(1, &stop))?
@@ -86,10 +87,10 @@ pub fn remove(settings: &Settings) -> PgResult<String> {
     };
     let own: u64 = connection.value(&format!(
         "SELECT count(*) FROM pg_publication WHERE pubname = {slot} AND pg_has_role(pubowner, 'USAGE') \
-           AND obj_description(oid, 'pg_publication') = '{CREATED_HERE}'"
+           AND obj_description(oid, 'pg_publication') LIKE '{CREATED_HERE}%'"
     ))?;
     if own > 0 {
         connection.execute(&format!("DROP PUBLICATION IF EXISTS {}", identifier(&settings.slot)))?;
     }
-    Ok(format!("{} {}", name(settings), if dropped.is_empty() { "is not there" } else { "is dropped" }))
+    Ok(format!("{} {}", name(settings), if dropped.is_empty() { "does not exist" } else { "was dropped" }))
 }

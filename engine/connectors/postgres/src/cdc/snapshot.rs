@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
 use super::capture::Capture;
-use super::offset::{KeyRange, Phase, Place, Table, Visibility};
+use super::offset::{KeyRange, Offset, Phase, Table, Visibility};
 use super::options::Start;
 use crate::catalog::Attribute;
 use crate::connection::{Connection, identifier, list, literal, parsed};
@@ -14,40 +14,63 @@ use crate::fault::{Fault, PgResult};
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
 
 /// Reads what is left of all tables.
-pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Place) -> PgResult<()> {
-    for table in 0..place.tables.len() {
-        while place.tables[table].ranges.last().is_none_or(|range| range.through.is_some()) {
-            read_range(capture, connection, place, table)?;
+pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Offset) -> PgResult<()> {
+    let is_unread = |table: &Table| table.ranges.last().is_none_or(|range| range.through.is_some());
+    if capture.feed.settings().start == Start::Snapshot {
+        // Without the log, reads from several transactions couldn't be made consistent.
+        let unread: Vec<usize> = (0..offset.tables.len()).filter(|at| is_unread(&offset.tables[*at])).collect();
+        if !unread.is_empty() {
+            let seen = begin(connection, unread.iter().map(|at| &offset.tables[*at]), true)?;
+            unread.into_iter().try_for_each(|at| read_range(capture, connection, offset, at, &seen))?;
+            connection.execute("COMMIT")?;
         }
+        offset.log.phase = Phase::Log;
+    } else {
+        for at in 0..offset.tables.len() {
+            while is_unread(&offset.tables[at]) {
+                let seen = begin(connection, [&offset.tables[at]], capture.is_temporary)?;
+                offset.log.snapshot_lsn = connection.value("SELECT pg_current_wal_insert_lsn() - '0/0'")?;
+                read_range(capture, connection, offset, at, &seen)?;
+                connection.execute("COMMIT")?;
+            }
+        }
+        // The following commit ensures that the log reaches this LSN on a quiet server, too.
+        offset.log.phase = Phase::HandOver(connection.value("SELECT pg_current_wal_insert_lsn() - '0/0' FROM txid_current()")?);
     }
-    place.log.phase = match capture.settings.start {
-        Start::Snapshot => Phase::Log,
-        _ => {
-            // The following commit ensures that the log reaches this LSN on a quiet server, too.
-            Phase::HandOver(connection.value("SELECT pg_current_wal_insert_lsn() - '0/0' FROM txid_current()")?)
-        }
-    };
-    capture.deliver(None, place, None)
+    capture.deliver(Vec::new(), offset, None)
 }
 
-fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Place, at: usize) -> PgResult<()> {
-    let (settings, table) = (capture.settings.clone(), place.tables[at].clone());
+/// Begins a transaction. One that can't be repeated must outlast any back-pressure.
+fn begin<'a>(connection: &mut Connection, tables: impl IntoIterator<Item = &'a Table>, must_last: bool) -> PgResult<Visibility> {
+    let timeout = if must_last { "SET LOCAL idle_in_transaction_session_timeout = 0;" } else { "" };
+    // The lock comes first: a table that is rewritten looks empty to older snapshots. No policy may hide rows that the log has.
+    connection.value(&format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL row_security = off; {timeout} \
+         LOCK {} IN ACCESS SHARE MODE; SELECT txid_current_snapshot()",
+        list(tables.into_iter().map(Table::alone))
+    ))
+}
+
+fn read_range(
+    capture: &mut Capture,
+    connection: &mut Connection,
+    offset: &mut Offset,
+    at: usize,
+    seen: &Visibility,
+) -> PgResult<()> {
+    let table = offset.tables[at].clone();
+    let settings = capture.feed.members[table.member].clone();
     let column = |attribute: &Attribute| format!("t.{}", identifier(&attribute.name));
     let (columns, key) = (list(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
-    // The lock comes first: a table that is rewritten looks empty to older snapshots. No policy may hide rows that the log has.
-    let seen: Visibility = connection.value(&format!(
-        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL row_security = off; LOCK {} IN ACCESS SHARE MODE; \
-         SELECT txid_current_snapshot()",
-        table.alone()
-    ))?;
     let began = Instant::now();
     let mut last = table.ranges.last().and_then(|range| range.through.clone());
     let mut batch = Batch::new(&settings)?;
     let mut deliver = |batch: &mut Batch, through: Option<Vec<String>>| {
-        let ranges = &mut place.tables[at].ranges;
+        let ranges = &mut offset.tables[at].ranges;
         ranges.truncate(table.ranges.len());
         ranges.push(KeyRange { through, seen: seen.clone() });
-        capture.deliver(batch.take()?, place, None)
+        let rows = std::iter::repeat_with(Vec::new).take(table.member).chain([batch.take()?]);
+        capture.deliver(rows.collect(), offset, None)
     };
     loop {
         let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
@@ -58,7 +81,7 @@ fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Pl
         ))?;
         let (mut rows, mut bytes) = (0_u64, 0);
         while let Some(cells) = connection.row()? {
-            batch.push(&table, &cells, 1, 0);
+            batch.push(&table, &cells, 1, 0)?;
             rows += 1;
             bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
             if rows == settings.chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
@@ -68,15 +91,12 @@ fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Pl
             }
         }
         if rows < settings.chunk_rows {
-            deliver(&mut batch, None)?;
-            break;
+            return deliver(&mut batch, None);
         }
-        // Without the log, reads from several transactions couldn't be made consistent.
         if began.elapsed() >= TRANSACTION_MAX && settings.start != Start::Snapshot {
-            break;
+            return Ok(());
         }
     }
-    connection.execute("COMMIT")
 }
 
 /// The values of a key as expressions of its columns' types.
@@ -95,5 +115,5 @@ pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<
         of("e"),
         table.key.len() + 1
     ))?;
-    found.iter().map(|[at]| table.ranges.get(parsed::<usize>(at)?).ok_or_else(Fault::garbled)).collect()
+    found.iter().map(|[at]| table.ranges.get(parsed::<usize>(at)?).ok_or_else(Fault::protocol)).collect()
 }

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic};
 
-use crate::connection::{Connection, list};
+use crate::connection::{Connection, list, literal};
 use crate::fault::PgResult;
 use crate::values::Printer;
 
@@ -101,33 +101,47 @@ pub fn read(block: &[u8]) -> PgResult<(Head, &[u8])> {
     let mut parts = block.splitn(2, |byte| *byte == b'\n');
     let head = parts.next().and_then(|head| serde_json::from_slice::<Head>(head).ok()).filter(|head| head.layout == LAYOUT);
     let (Some(head), Some(lines)) = (head, parts.next()) else {
-        return Err(
-            Diagnostic::new(Code::CheckpointDamaged, "the outbox has rows that this version can't send to PostgreSQL").into()
-        );
+        return Err(Diagnostic::new(Code::CheckpointDamaged, "the outbox holds rows for PostgreSQL in an unknown format").into());
     };
     Ok((head, lines))
+}
+
+/// `COPY` refuses tables with row-level security, and views that have no `INSTEAD OF INSERT` trigger.
+fn accepts_copy(connection: &mut Connection, table: &str) -> PgResult<bool> {
+    connection.value(&format!(
+        "SELECT (NOT row_security_active(oid) AND (relkind <> 'v' \
+           OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgtype & 68 = 68)))::text \
+         FROM pg_class c WHERE oid = {}::regclass",
+        literal(table)
+    ))
 }
 
 /// Applies lines of a block, inside a transaction: deletes, then upserts. See [`super::ordered`] for tables where order matters.
 pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> PgResult<()> {
     let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
-    if key.is_empty() {
+    if key.is_empty() && accepts_copy(connection, table)? {
         return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);
     }
-    // Behind a pooler, sinks share sessions and so their temporary tables.
     let mut hasher = DefaultHasher::new();
     target.hash(&mut hasher);
-    let stage = format!("pg_temp.tiderace_{:x}", hasher.finish());
+    let stage = format!("pg_temp.tiderace_block_{:x}", hasher.finish());
+    let prefix = if key.is_empty() { "" } else { "0 AS tiderace_number, false AS tiderace_deletes," };
+    // It copies the target's column types, which can't change until the commit.
     let create = format!(
-        "CREATE TABLE IF NOT EXISTS {stage} AS SELECT 0 AS tiderace_number, false AS tiderace_deletes, {columns} FROM {table} WITH NO DATA"
+        "CREATE TEMPORARY TABLE IF NOT EXISTS {stage} ON COMMIT DROP AS SELECT {prefix} {columns} FROM {table} WITH NO DATA"
     );
     connection.copy(&format!("{create}; COPY {stage} FROM STDIN"), lines)?;
+    if key.is_empty() {
+        return connection
+            .execute(&format!("INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE TABLE {stage}; TRUNCATE {stage}"));
+    }
     let last = format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, tiderace_number DESC) s");
     if *has_deletions {
         // The staging table has no statistics: without the settings the planner may scan the whole table for a few keys.
         connection.execute(&format!(
             "SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
-             DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {last} WHERE tiderace_deletes)"
+             DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {last} WHERE tiderace_deletes); \
+             SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT"
         ))?;
     }
     connection.execute(&format!(

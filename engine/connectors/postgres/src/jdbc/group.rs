@@ -1,5 +1,5 @@
-//! Exactly-once sinks of one job whose tables refer to each other by foreign keys. They commit in one transaction, as no order of
-//! separate ones suits both inserts and deletes.
+//! Exactly-once sinks of one job that write to one database. They commit in one transaction, so that readers see all tables as of
+//! one checkpoint, and foreign keys between them hold.
 //!
 //! The runtime hands each checkpoint to all sinks, one after the other, before it counts as published. The last member of a group
 //! commits for all.
@@ -10,12 +10,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::RunCheckpoints;
 
+use super::PARTIAL_COMMITS;
+use super::block::Target;
 use super::ledger::Ledger;
 use super::ordered;
 use super::refusals::Refusals;
 use super::sink::Settings;
 use crate::connection::{Connection, literal};
 use crate::fault::PgResult;
+
+/// The most outbox files that a sink holds back. Each checkpoint lists them all.
+const HELD_PIECES_MAX: usize = 100_000;
 
 /// The running sinks of this process. Sinks are planned one by one, so this is where they find each other.
 static MEMBERS: Mutex<Vec<Weak<Member>>> = Mutex::new(Vec::new());
@@ -29,26 +34,29 @@ pub struct Member {
     pub may_stage: bool,
     /// The job's unique name and its checkpoint directory.
     job: (String, Option<PathBuf>),
-    table: String,
-    /// The other tables that `table` refers to.
+    pub target: Target,
+    /// The other tables that the target refers to.
     parents: Vec<String>,
     /// The version and pieces that wait for the other members.
     pending: Mutex<Option<(u64, Vec<String>)>>,
+    /// The pieces that wait for a consistent checkpoint.
+    held: Mutex<Vec<String>>,
 }
 
-/// The members of a group with their pieces of one checkpoint; referenced tables first.
-pub type Group = Vec<(Arc<Member>, Vec<String>)>;
+/// Members whose tables are linked by foreign keys, with their pieces of one checkpoint; referenced tables first.
+pub type Linked = Vec<(Arc<Member>, Vec<String>)>;
 
 impl Member {
     /// Registers a sink until the result is dropped.
     pub fn join(
         connection: &mut Connection,
         settings: &Arc<Settings>,
-        table: &str,
+        target: &Target,
         checkpoints: &RunCheckpoints,
         ledger: Ledger,
         refusals: Refusals,
     ) -> PgResult<Arc<Self>> {
+        let table = &target.table;
         let parents = connection.rows::<1>(&format!(
             "SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_constraint JOIN pg_class c ON c.oid = confrelid \
              WHERE contype = 'f' AND conrelid = {}::regclass AND confrelid <> conrelid",
@@ -60,9 +68,10 @@ impl Member {
             refusals,
             may_stage: ordered::may_stage(connection, table)?,
             job: (checkpoints.job.clone(), checkpoints.folder.parent().map(PathBuf::from)),
-            table: table.to_owned(),
+            target: target.clone(),
             parents: parents.into_iter().flatten().collect(),
             pending: Mutex::default(),
+            held: Mutex::default(),
         });
         let mut members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
         // A sink of an earlier run may not have been dropped yet.
@@ -73,7 +82,8 @@ impl Member {
     }
 
     /// Notes this sink's pieces. Returns the group once all its members have theirs; the caller then commits for all.
-    pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Result<Option<Group>> {
+    pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Result<Option<Vec<Linked>>> {
+        self.held().clear();
         self.check_committed()?;
         *self.pending() = Some((version, pieces.to_vec()));
         let group = self.group();
@@ -84,13 +94,39 @@ impl Member {
             let pieces = member.pending().take().map(|(_, pieces)| pieces).unwrap_or_default();
             (member, pieces)
         };
-        Ok(Some(group.into_iter().map(with_pieces).collect()))
+        Ok(Some(linked(group).into_iter().map(|members| members.into_iter().map(with_pieces).collect()).collect()))
+    }
+
+    /// Whether the pieces wait for a later checkpoint. All members of a group give the same answer.
+    pub fn holds_back(self: &Arc<Self>, pieces: &[String]) -> Result<bool> {
+        if self.group().iter().any(|member| member.settings.allows_partial_commits) {
+            return Ok(false);
+        }
+        if pieces.len() > HELD_PIECES_MAX {
+            let message = format!("more than {HELD_PIECES_MAX} outbox files are waiting for a snapshot or transaction to end");
+            let hint = format!("set '{PARTIAL_COMMITS}' = 'true' to write them now; the job keeps its checkpoint");
+            return Err(Diagnostic::new(Code::CheckpointFailed, message).hint(hint));
+        }
+        if std::mem::replace(&mut *self.held(), pieces.to_vec()).is_empty() && !pieces.is_empty() {
+            tracing::info!(sink = self.settings.name, "holding rows back until the source's snapshot or transaction is complete");
+        }
+        Ok(true)
+    }
+
+    /// Removes what earlier runs wrote after the checkpoint.
+    pub fn remove_uncommitted(&self) -> Result<()> {
+        self.check_committed()?;
+        self.ledger.outbox.clear_except(&self.held())
+    }
+
+    fn held(&self) -> MutexGuard<'_, Vec<String>> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fails if the last checkpoint still waits for another member, as its rows would be lost.
-    pub fn check_committed(&self) -> Result<()> {
+    fn check_committed(&self) -> Result<()> {
         let Some((version, _)) = *self.pending() else { return Ok(()) };
-        let message = format!("checkpoint {version} wasn't passed to all sinks whose tables are linked to {}", self.table);
+        let message = format!("checkpoint {version} was not passed to all sinks that commit together with {}", self.target.table);
         Err(Diagnostic::new(Code::Internal, message))
     }
 
@@ -106,20 +142,32 @@ impl Member {
                 && other.settings.name != self.settings.name
                 && other.settings.server.is_same_login(&self.settings.server)
         });
-        let mut group = vec![self.clone()];
-        while let Some(at) = others.iter().position(|a| group.iter().any(|b| a.refers_to(b) || b.refers_to(a))) {
-            group.push(others.swap_remove(at));
-        }
-        let mut sorted = Vec::new();
-        while !group.is_empty() {
-            // In a cycle any table may come first.
-            let root = group.iter().position(|a| !group.iter().any(|b| a.refers_to(b)));
-            sorted.push(group.remove(root.unwrap_or(0)));
-        }
-        sorted
+        others.push(self.clone());
+        others
     }
 
     fn refers_to(&self, other: &Self) -> bool {
-        self.parents.contains(&other.table)
+        self.parents.contains(&other.target.table)
     }
+}
+
+/// Splits a group into sets of tables that foreign keys link.
+fn linked(mut rest: Vec<Arc<Member>>) -> Vec<Vec<Arc<Member>>> {
+    let mut sets = Vec::new();
+    while !rest.is_empty() {
+        let mut set = vec![rest.remove(0)];
+        while let Some(at) = rest.iter().position(|a| set.iter().any(|b| a.refers_to(b) || b.refers_to(a))) {
+            set.push(rest.remove(at));
+        }
+        let mut sorted = Vec::new();
+        while !set.is_empty() {
+            // In a cycle any table may come first.
+            let root = set.iter().position(|a| !set.iter().any(|b| a.refers_to(b)));
+            sorted.push(set.remove(root.unwrap_or(0)));
+        }
+        sets.push(sorted);
+    }
+    // A sink that skips rows makes deferred constraints immediate for the rest of the transaction.
+    sets.sort_by_key(|set| set.iter().any(|member| member.refusals != Refusals::Fail));
+    sets
 }

@@ -6,8 +6,10 @@ use tiderace_connect::connect::outbox::Outbox;
 
 use super::ordered::Stages;
 use super::refusals::Refusals;
+use crate::catalog::full_name;
 use crate::connection::{Connection, literal, parsed};
 use crate::fault::{Fault, PgResult};
+use crate::server::Server;
 
 /// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
 pub const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
@@ -43,14 +45,14 @@ pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &s
             Err(fault) if fault.has_state("42501") => {
                 let error = Diagnostic::new(
                     Code::DatabaseRefused,
-                    format!("exactly-once needs the table {table}, which the role may not create"),
+                    format!("permission denied to create table {table}, which exactly-once delivery requires"),
                 );
                 return Err(error.hint(format!("run {create}, and grant SELECT, INSERT, UPDATE on it")).into());
             }
             other => other?,
         }
     }
-    Ok(table)
+    full_name(connection, &table)
 }
 
 fn mismatch(message: String) -> Fault {
@@ -88,17 +90,18 @@ impl Ledger {
         let Self { table, id, .. } = self;
         let found =
             connection.rows(&format!("SELECT checkpoint, owner FROM {table} WHERE (job, sink) = ({id}) FOR UPDATE"))?.pop();
-        let [checkpoint, owner] = found
-            .ok_or_else(|| mismatch(format!("{table} has no row for ({id}): it was deleted, or this is another database")))?;
+        let [checkpoint, owner] = found.ok_or_else(|| {
+            mismatch(format!("{table} has no row for ({id}): the row was deleted, or this is a different database"))
+        })?;
         let (checkpoint, sent) = (parsed::<u64>(&checkpoint)?, self.outbox.sent()?);
         let has = format!("{table} has checkpoint {checkpoint} for ({id})");
         if checkpoint > version {
             return Err(mismatch(format!(
-                "{has}, and the job is at {version}: its directory is an old copy, or a second process runs"
+                "{has}, but the job is at {version}: its checkpoint directory is an old copy, or a second process is running"
             )));
         }
         if checkpoint < sent {
-            return Err(mismatch(format!("{has}, and {sent} was committed: the database was set back")));
+            return Err(mismatch(format!("{has}, but {sent} was committed: the database was restored to an earlier state")));
         }
         Ok((checkpoint, parsed(&owner)?))
     }
@@ -123,26 +126,38 @@ pub struct Load<'a> {
     pub pieces: &'a [String],
 }
 
+/// The loads of one table, or of tables that foreign keys link.
+pub struct LoadSet<'a> {
+    pub server: &'a Server,
+    pub loads: Vec<Load<'a>>,
+    /// See [`super::ordered`].
+    pub is_ordered: bool,
+}
+
 /// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many of each load it refused.
-/// `is_ordered`: see [`super::ordered`].
-pub fn commit(connection: &mut Connection, version: u64, loads: &[Load<'_>], is_ordered: bool) -> PgResult<Vec<u64>> {
-    let (mut stages, mut refused) = (Stages::default(), vec![0; loads.len()]);
+pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<u64>> {
+    let mut refused = Vec::new();
     connection.execute(BEGIN)?;
-    for (at, Load { ledger, refusals, pieces }) in loads.iter().enumerate() {
-        let Ledger { table, id, .. } = ledger;
-        let (checkpoint, owner) = ledger.lock(connection, version)?;
-        if owner != ledger.owner {
-            return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
+    for LoadSet { server, loads, is_ordered } in sets {
+        connection.execute(&server.set_search_path())?;
+        let mut stages = Stages::default();
+        for Load { ledger, refusals, pieces } in loads {
+            let (Ledger { table, id, .. }, at) = (ledger, refused.len());
+            refused.push(0);
+            let (checkpoint, owner) = ledger.lock(connection, version)?;
+            if owner != ledger.owner {
+                return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
+            }
+            if checkpoint < version && *is_ordered {
+                ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
+            } else if checkpoint < version {
+                ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
+            }
+            connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
         }
-        if checkpoint < version && is_ordered {
-            ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
-        } else if checkpoint < version {
-            ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
-        }
-        connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
+        stages.apply(connection)?.into_iter().for_each(|(at, rows)| refused[at] += rows);
     }
-    stages.apply(connection)?.into_iter().for_each(|(at, rows)| refused[at] += rows);
     connection.execute("COMMIT")?;
-    loads.iter().try_for_each(|load| load.ledger.outbox.note_sent(version, load.pieces))?;
+    sets.iter().flat_map(|set| &set.loads).try_for_each(|load| load.ledger.outbox.note_sent(version, load.pieces))?;
     Ok(refused)
 }

@@ -11,7 +11,7 @@ mod source;
 mod url;
 
 use tiderace_base::error::Result;
-use tiderace_connect::connect::OptionType::{Choice, Duration, Integer, Text};
+use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
 use tiderace_connect::connect::{ConnectorSpec, OptionSpec, TableSpec};
 
 use crate::server::Server;
@@ -19,7 +19,7 @@ use crate::{check_refused, optional, refused, required, values};
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "jdbc",
-    doc: "A table in PostgreSQL: written by inserts or upserts, looked up, or read once.",
+    doc: "Writes, looks up or scans a PostgreSQL table.",
     options: OPTIONS,
     takes_format: false,
     takes_partitions: false,
@@ -29,48 +29,78 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
 };
 
 const DRIVERS: &[&str] = &["org.postgresql.Driver"];
+const PARTIAL_COMMITS: &str = "sink.allow-partial-commits";
 const GUARANTEES: &[&str] = &["exactly-once", "at-least-once"];
 
 const OPTIONS: &[OptionSpec] = &[
     required(
         "url",
-        "`jdbc:postgresql://host:port/database`, perhaps with `?sslmode=…&sslrootcert=…&sslcert=…&sslkey=…&currentSchema=…`.",
+        "`jdbc:postgresql://host:port/database`, optionally with more hosts and `?sslmode=…&sslrootcert=…&sslcert=…&sslkey=…&currentSchema=…`.",
     ),
-    required("table-name", "The table as SQL names it: `orders`, `shop.\"Orders\"`."),
-    optional("username", Text, "", "The role, unless the URL has `user`."),
-    optional("password", Text, "", "Its password."),
-    optional("driver", Choice(DRIVERS), "org.postgresql.Driver", "The kind of server; no class is loaded."),
-    optional("connection.max-retry-timeout", Duration, "30 s", "For connecting and logging in."),
+    required("table-name", "The table name, as written in SQL: `orders`, `shop.\"Orders\"`."),
+    optional("username", Text, "", "The role to log in as, unless the URL sets `user`."),
+    optional("password", Text, "", "The role's password."),
+    optional(
+        "driver",
+        Choice(DRIVERS),
+        "org.postgresql.Driver",
+        "Accepted for compatibility with Flink; no Java class is loaded.",
+    ),
+    optional("connection.max-retry-timeout", Duration, "30 s", "Timeout for connecting and logging in."),
     optional(
         "sink.delivery-guarantee",
         Choice(GUARANTEES),
         "",
-        "Left out: exactly once if the job has checkpoints and no `sink.buffer-flush` option is set.",
+        "Defaults to exactly once if the job has checkpoints and no `sink.buffer-flush` option is set.",
     ),
     optional(
         "sink.commit-table",
         Text,
         "",
-        "Where an exactly-once sink notes its last checkpoint; `tiderace_commits` beside the table when left out.",
+        "The table in which an exactly-once sink records its last checkpoint. Defaults to `tiderace_commits` in the target's schema.",
+    ),
+    optional(
+        PARTIAL_COMMITS,
+        Bool,
+        "false",
+        "Exactly once: commit each checkpoint, even while a `postgres-cdc` source is within its snapshot or a transaction.",
     ),
     optional(
         refusals::DEAD_LETTER_TABLE,
         Text,
         "",
-        "A table of the same database for rows that it refuses; created if it is missing.",
+        "A table in the same database that receives rejected rows; created if missing.",
     ),
-    optional("sink.buffer-flush.max-rows", Integer, "0", "At least once: writes as soon as so many rows wait; 0: at 4 MiB."),
-    optional("sink.buffer-flush.interval", Duration, "1 s", "At least once: the longest that rows wait; 0: until a checkpoint."),
-    optional("sink.max-retries", Integer, "", "How often a server that is away is tried again; without end when left out."),
+    optional(
+        "sink.buffer-flush.max-rows",
+        Integer,
+        "0",
+        "At least once: flush when this many rows are buffered. With 0, flush at 4 MiB.",
+    ),
+    optional(
+        "sink.buffer-flush.interval",
+        Duration,
+        "1 s",
+        "At least once: the maximum time between flushes. With 0, flush at checkpoints.",
+    ),
+    optional("sink.max-retries", Integer, "", "Maximum retries while the server is unavailable. Unlimited by default."),
     refused("sink.parallelism", "Refused: every core runs every stage."),
-    refused("scan.partition.*", "Refused: one query reads the table, so that all rows are of one moment."),
+    refused("scan.partition.*", "Refused: one query reads the table, so that all rows come from one snapshot."),
     refused("scan.fetch-size", "Refused: rows are streamed."),
     refused("scan.auto-commit", "Refused: rows are streamed."),
 ];
 
 /// The address may change: the commit table identifies the database.
-pub const RUNTIME_OPTIONS: &[&str] =
-    &["url", "username", "password", "driver", "connection.max-retry-timeout", "sink.max-retries", refusals::DEAD_LETTER_TABLE];
+pub const RUNTIME_OPTIONS: &[&str] = &[
+    "url",
+    "username",
+    "password",
+    "driver",
+    "connection.max-retry-timeout",
+    "sink.max-retries",
+    PARTIAL_COMMITS,
+    refusals::DEAD_LETTER_TABLE,
+];
 
 /// Settings shared by source and sink: the server, and the table's name there.
 fn address(table: &TableSpec<'_>) -> Result<(Server, String)> {

@@ -183,7 +183,8 @@ impl<'a> Stages<'a> {
         if before == 0 || connection.value::<u64>(&count)? == before {
             return Ok(());
         }
-        let message = format!("a delete from {} would cascade to a row whose update a constraint blocks", stage.target.table);
+        let message =
+            format!("a delete from {} would cascade to a row whose update is blocked by a constraint", stage.target.table);
         // Raised by the server, so that it is handled like any other violation.
         let raise = format!("BEGIN RAISE foreign_key_violation USING MESSAGE = {}; END", literal(&message));
         connection.execute(&format!("DO {}", literal(&raise)))
@@ -225,7 +226,8 @@ impl<'a> Stage<'a> {
         refusals: &'a Refusals,
         target: &Target,
     ) -> PgResult<Self> {
-        let (name, table, columns) = (format!("pg_temp.tiderace_stage_{number}"), &target.table, target.columns.join(", "));
+        let (name, table, columns) =
+            (format!("pg_temp.tiderace_stage_{sink}_{number}"), &target.table, target.columns.join(", "));
         refusals.check_at_once(connection)?;
         connection.execute(&format!(
             "CREATE TEMPORARY TABLE {name} ON COMMIT DROP AS \
@@ -240,7 +242,7 @@ impl<'a> Stage<'a> {
              FROM pg_class c WHERE oid = {}::regclass",
             literal(table)
         ));
-        let [oid, cascades, may_replace] = facts?.pop().ok_or_else(Fault::garbled)?;
+        let [oid, cascades, may_replace] = facts?.pop().ok_or_else(Fault::protocol)?;
         let (end, refused, is_indexed) = Default::default();
         let (oid, cascades, may_replace) = (parsed(&oid)?, cascades == "t", may_replace == "t");
         Ok(Self { sink, name, target: target.clone(), refusals, end, refused, is_indexed, cascades, may_replace, oid })

@@ -5,6 +5,7 @@ use tiderace_connect::connect::Options;
 use tiderace_connect::connect::table_options::ON_ERROR;
 
 use super::block::{self, Head};
+use crate::catalog::full_name;
 use crate::connection::{Connection, literal};
 use crate::fault::{Fault, PgResult};
 
@@ -25,13 +26,12 @@ fn is_of_row(state: &str) -> bool {
 }
 
 /// Adds a hint to an error caused by a row.
-pub fn advised(fault: Fault, tell: impl FnOnce(Fault) -> Diagnostic) -> Diagnostic {
+pub fn advised(fault: Fault, diagnose: impl FnOnce(Fault) -> Diagnostic) -> Diagnostic {
     if !matches!(&fault, Fault::Refused { state, .. } if is_of_row(state)) {
-        return tell(fault);
+        return diagnose(fault);
     }
-    tell(fault).hint(format!(
-        "mend the table, or keep such rows in the database by '{DEAD_LETTER_TABLE}' = 'refused'; they have left the job, so \
-         dead_letter(…) can't take them"
+    diagnose(fault).hint(format!(
+        "alter the table so that it accepts the row, or set '{DEAD_LETTER_TABLE}' = 'refused' to store such rows in the database"
     ))
 }
 
@@ -80,7 +80,7 @@ impl Refusals {
             ))?;
         }
         connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
-        Ok(Self::Keep(table))
+        full_name(connection, &table).map(Self::Keep)
     }
 
     /// Applies the bytes of a block, inside a transaction; returns how many rows were refused.

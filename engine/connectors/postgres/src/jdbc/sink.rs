@@ -17,14 +17,14 @@ use tiderace_connect::connect::{
 
 use super::block::{Block, Target};
 use super::group::Member;
-use super::ledger::{self, BEGIN, Ledger, Load, commit_table};
+use super::ledger::{self, BEGIN, Ledger, Load, LoadSet, commit_table};
 use super::ordered::{self, Stages};
 use super::refusals::{Refusals, advised};
 use crate::catalog::describe;
 use crate::connection::{Connection, identifier};
 use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
-use crate::server::Server;
-use crate::values::Printer;
+use crate::server::{Preference, Server};
+use crate::values::{Printer, TextForm};
 
 const GUARANTEE: &str = "sink.delivery-guarantee";
 
@@ -39,6 +39,7 @@ pub struct Settings {
     /// `None`: exactly once if the job has checkpoints.
     is_exactly_once: Option<bool>,
     commit_table: Option<String>,
+    pub allows_partial_commits: bool,
     flush_rows: u64,
     flush_interval: Duration,
     retries_max: u64,
@@ -50,31 +51,42 @@ pub struct Settings {
 }
 
 impl Settings {
+    fn connect(&self, stop: &Stop) -> PgResult<Connection> {
+        Ok(Connection::open(&self.server, stop)?.reporting_to(&self.waiting))
+    }
+
     fn note_sent(&self, rows: u64, refused: u64) {
         // Rows from an earlier process were never counted.
         self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
         if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
-            tracing::warn!(sink = self.name, "PostgreSQL refuses rows, and the job goes on: the server's log says why");
+            tracing::warn!(
+                sink = self.name,
+                "PostgreSQL rejected rows and the job continues; see the server log for the reasons"
+            );
         }
     }
 }
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
-    let ((server, table), options) = (super::address(spec)?, spec.options);
+    let ((mut server, table), options) = (super::address(spec)?, spec.options);
+    if !server.fallbacks.is_empty() {
+        server.preference = Preference::Require(false);
+    }
     let flush_rows = options.integer("sink.buffer-flush.max-rows")?;
     let flush_interval = options.parsed("sink.buffer-flush.interval", "a duration such as '1 s'", |text| {
         text.parse().ok().map(Duration::from_millis).or_else(|| parse_duration(text))
     })?;
     let mut is_exactly_once = options.choice(GUARANTEE, super::GUARANTEES)?.map(|word| word == "exactly-once");
     if (flush_rows.is_some() || flush_interval.is_some()) && is_exactly_once.replace(false) == Some(true) {
-        let error = options.invalid(GUARANTEE, "can't be exactly-once with 'sink.buffer-flush' options");
-        return Err(error.hint("leave these out: rows are written with each checkpoint"));
+        let error = options.invalid(GUARANTEE, "cannot be exactly-once together with 'sink.buffer-flush' options");
+        return Err(error.hint("remove those options; exactly-once sinks write at each checkpoint"));
     }
     let settings = Settings {
         name: spec.name.to_owned(),
         schema: spec.schema.clone(),
         key: spec.primary_key.clone(),
         commit_table: if is_exactly_once == Some(false) { None } else { options.text("sink.commit-table").map(str::to_owned) },
+        allows_partial_commits: options.bool(super::PARTIAL_COMMITS)?.unwrap_or(false),
         flush_rows: flush_rows.filter(|rows| *rows > 0).unwrap_or(u64::MAX),
         flush_interval: flush_interval.map_or(Duration::from_secs(1), |time| if time.is_zero() { Duration::MAX } else { time }),
         retries_max: options.integer("sink.max-retries")?.unwrap_or(u64::MAX),
@@ -102,14 +114,14 @@ impl Link {
         let Settings { server, waiting, retries_max, .. } = &*self.settings;
         let mut failures = 0;
         loop {
-            let connection = self.connection.take().map_or_else(|| Connection::open(server, &self.stop), Ok);
+            let connection = self.connection.take().map_or_else(|| self.settings.connect(&self.stop), Ok);
             let paused = match connection.and_then(|mut connection| Ok((transaction(&mut connection)?, connection))) {
                 Ok((answer, connection)) => {
                     self.connection = Some(connection);
                     waiting.set(None);
                     return Ok(answer);
                 }
-                Err(Fault::Away(why)) if u64::from(failures) < *retries_max => {
+                Err(Fault::Unavailable(why)) if u64::from(failures) < *retries_max => {
                     waiting.set(Some(format!("{server}: {why}")));
                     pause(failures, &self.stop)
                 }
@@ -124,6 +136,8 @@ impl Link {
 /// State set up at the start of a run.
 struct Run {
     target: Target,
+    /// For each column.
+    forms: Vec<TextForm>,
     refusals: Refusals,
     /// Whether the table needed [`ordered`] at the start.
     is_ordered: bool,
@@ -154,7 +168,7 @@ impl std::fmt::Debug for JdbcSink {
 impl JdbcSink {
     fn with_run<T>(&self, work: impl FnOnce(&mut Run) -> Result<T>) -> Result<T> {
         let mut run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
-        work(run.as_mut().ok_or_else(|| Diagnostic::new(Code::Internal, "a sink is used before its run began"))?)
+        work(run.as_mut().ok_or_else(|| Diagnostic::new(Code::Internal, "a sink was used before its run began"))?)
     }
 
     fn claim(
@@ -169,10 +183,9 @@ impl JdbcSink {
     }
 
     fn become_publisher(&self, run: &mut Run, checkpoints: &RunCheckpoints, number: Option<u64>) -> PgResult<()> {
-        let mut connection =
-            run.link.connection.take().map_or_else(|| Connection::open(&self.settings.server, &run.link.stop), Ok)?;
+        let mut connection = run.link.connection.take().map_or_else(|| self.settings.connect(&run.link.stop), Ok)?;
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number)?;
-        let member = Member::join(&mut connection, &self.settings, &run.target.table, checkpoints, ledger, run.refusals.clone())?;
+        let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, run.refusals.clone())?;
         (run.role, run.link.connection) = (Role::Publisher(member), Some(connection));
         Ok(())
     }
@@ -180,7 +193,7 @@ impl JdbcSink {
     fn start(&self, run: &JobRun) -> PgResult<Run> {
         let (settings, job) = (&self.settings, run.clone());
         let stop: Stop = Arc::new(move || job.is_aborted());
-        let mut connection = Connection::open(&settings.server, &stop)?;
+        let mut connection = settings.connect(&stop)?;
         let (table, attributes) = describe(&mut connection, &settings.table, &settings.schema)?;
         let columns: Vec<String> = attributes.iter().map(|attribute| identifier(&attribute.name)).collect();
         let target = Target { table, key: settings.key.iter().map(|at| columns[*at].clone()).collect(), columns };
@@ -199,7 +212,8 @@ impl JdbcSink {
         let is_ordered = ordered::is_needed(&mut connection, &target)?;
         let link =
             Link { settings: settings.clone(), stop, connection: matches!(role, Role::Unclaimed(_)).then_some(connection) };
-        let mut started = Run { target, refusals, is_ordered, role, link };
+        let forms = attributes.iter().map(|attribute| attribute.form).collect();
+        let mut started = Run { target, forms, refusals, is_ordered, role, link };
         if let Some(checkpoints) = checkpoints.filter(|_| run.workers() == 1) {
             self.become_publisher(&mut started, checkpoints, None)?;
         }
@@ -231,7 +245,7 @@ impl Sink for JdbcSink {
     fn begin(&self, run: &JobRun) -> Result<()> {
         if self.settings.is_exactly_once == Some(true) && run.checkpoints.is_none() {
             let error = Diagnostic::new(Code::InvalidOption, format!("'{GUARANTEE}' = 'exactly-once' needs checkpoints"));
-            return Err(error.hint("give the job a checkpoint directory"));
+            return Err(error.hint("set 'checkpoint.directory'"));
         }
         let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
         *self.run.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
@@ -249,25 +263,35 @@ impl Sink for JdbcSink {
     }
 
     fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
-        self.with_run(|Run { role, target, link, .. }| {
+        self.with_run(|Run { role, link, .. }| {
             let Role::Publisher(member) = role else { return Ok(()) };
             let Some(mut group) = member.offer(version, pieces)? else { return Ok(()) };
-            let (is_linked, may_stage) = (group.len() > 1, group.iter().all(|(member, _)| member.may_stage));
-            group.retain(|(_, pieces)| !pieces.is_empty());
+            group.retain(|linked| linked.iter().any(|(_, pieces)| !pieces.is_empty()));
             if group.is_empty() {
                 return Ok(());
             }
-            let loads = group.iter().map(|(member, pieces)| Load { ledger: &member.ledger, refusals: &member.refusals, pieces });
-            let loads = Vec::from_iter(loads);
             let refused = link.persist(|connection| {
-                let is_ordered = if is_linked { may_stage } else { ordered::is_needed(connection, target)? };
-                ledger::commit(connection, version, &loads, is_ordered)
+                let mut sets = Vec::new();
+                for linked in &group {
+                    let is_ordered = match &linked[..] {
+                        [(only, _)] => ordered::is_needed(connection, &only.target)?,
+                        several => several.iter().all(|(member, _)| member.may_stage),
+                    };
+                    let loads = linked.iter().filter(|(_, pieces)| !pieces.is_empty());
+                    let loads = loads.map(|(member, pieces)| Load { ledger: &member.ledger, refusals: &member.refusals, pieces });
+                    sets.push(LoadSet { server: &linked[0].0.settings.server, loads: loads.collect(), is_ordered });
+                }
+                ledger::commit(connection, version, &sets)
             })?;
-            for ((member, pieces), refused) in group.iter().zip(refused) {
+            for ((member, pieces), refused) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()).zip(refused) {
                 member.settings.note_sent(Outbox::records(pieces), refused);
             }
             Ok(())
         })
+    }
+
+    fn holds_back(&self, pieces: &[String]) -> Result<bool> {
+        self.with_run(|run| if let Role::Publisher(member) = &run.role { member.holds_back(pieces) } else { Ok(false) })
     }
 
     fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
@@ -278,7 +302,12 @@ impl Sink for JdbcSink {
             link.persist(|connection| {
                 // That revision counts its runs separately.
                 let ledger = &self.claim(connection, target, earlier, None)?;
-                ledger::commit(connection, earlier.version, &[Load { ledger, refusals, pieces }], *is_ordered)
+                let loads = vec![Load { ledger, refusals, pieces }];
+                ledger::commit(
+                    connection,
+                    earlier.version,
+                    &[LoadSet { server: &self.settings.server, loads, is_ordered: *is_ordered }],
+                )
             })
         })?;
         self.settings.note_sent(0, refused.iter().sum());
@@ -286,13 +315,7 @@ impl Sink for JdbcSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        self.with_run(|run| {
-            if let Role::Publisher(member) = &run.role {
-                member.check_committed().and_then(|()| member.ledger.outbox.clear())
-            } else {
-                Ok(())
-            }
-        })
+        self.with_run(|run| if let Role::Publisher(member) = &run.role { member.remove_uncommitted() } else { Ok(()) })
     }
 
     fn end(&self) {
@@ -318,6 +341,7 @@ impl Sink for JdbcSink {
                 settings: self.settings.clone(),
                 refusals: run.refusals.clone(),
                 is_ordered: run.is_ordered,
+                forms: run.forms.clone(),
                 block: Block::new(run.target.clone()),
                 outlet,
                 flushed: Instant::now(),
@@ -338,6 +362,7 @@ struct Writer {
     settings: Arc<Settings>,
     refusals: Refusals,
     is_ordered: bool,
+    forms: Vec<TextForm>,
     block: Block,
     outlet: Outlet,
     flushed: Instant,
@@ -378,7 +403,10 @@ impl Writer {
 impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, Changes { rows, kinds }: &Changes) -> Result<()> {
         let columns = rows.schema_ref().fields().iter().zip(rows.columns());
-        let columns = columns.map(|(field, array)| Printer::new(field, array)).collect::<Result<Vec<_>>>()?;
+        let columns = columns
+            .zip(&self.forms)
+            .map(|((field, array), form)| Printer::new(field, array, *form))
+            .collect::<Result<Vec<_>>>()?;
         self.settings.unsent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
         for row in 0..rows.num_rows() {
             self.block.push(&columns, row, kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete));

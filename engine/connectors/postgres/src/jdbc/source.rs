@@ -27,8 +27,6 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 const ROWS: SplitId = SplitId(0);
 /// A split without rows, which holds the watermark to the end: a table has no order.
 const REST: SplitId = SplitId(1);
-/// The OID of `char(n)`.
-const PADDED_TEXT: u32 = 1042;
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     let (server, table) = super::address(spec)?;
@@ -44,14 +42,12 @@ pub struct JdbcSource {
 }
 
 impl JdbcSource {
-    /// A connection, the query for all rows, and its columns.
+    /// A connection, the table's full name, and its columns.
     pub fn connect(&self) -> PgResult<(Connection, String, Vec<Attribute>)> {
         let never: Stop = Arc::new(|| false);
         let mut connection = Connection::open(&self.server, &never)?;
         let (table, attributes) = describe(&mut connection, &self.table, &self.schema)?;
-        // With its padding, a key wouldn't equal the lookup key.
-        let column = |of: &Attribute| identifier(&of.name) + if of.kind.0 == PADDED_TEXT { "::text" } else { "" };
-        Ok((connection, format!("SELECT {} FROM {table}", list(attributes.iter().map(column))), attributes))
+        Ok((connection, table, attributes))
     }
 
     pub fn diagnose(&self, fault: Fault) -> Diagnostic {
@@ -59,9 +55,11 @@ impl JdbcSource {
     }
 
     /// Adds a row, or returns its rejection.
-    pub fn push(&self, fields: &mut FieldSet, cells: &[Cell<'_>]) -> Option<Rejected> {
+    pub fn push(&self, fields: &mut FieldSet, attributes: &[Attribute], cells: &[Cell<'_>]) -> Option<Rejected> {
         let mut columns = fields.columns.iter_mut().enumerate();
-        let Err(flaw) = columns.try_for_each(|(at, column)| append(column, cells.get(at).copied().flatten())) else {
+        let Err(flaw) =
+            columns.try_for_each(|(at, column)| append(column, cells.get(at).copied().flatten(), attributes[at].form))
+        else {
             fields.end_row();
             return None;
         };
@@ -98,27 +96,30 @@ impl Source for JdbcSource {
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(Scan { source: self.clone(), connection: None, is_finished: init.core.0 != 0 }))
+        Ok(Box::new(Scan { source: self.clone(), connection: None, attributes: Vec::new(), is_finished: init.core.0 != 0 }))
     }
 }
 
 struct Scan {
     source: JdbcSource,
     connection: Option<Connection>,
+    attributes: Vec<Attribute>,
     is_finished: bool,
 }
 
 impl Scan {
     fn read(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> PgResult<()> {
         let Some(connection) = &mut self.connection else {
-            let (connection, select, _) = self.source.connect()?;
+            let (connection, table, attributes) = self.source.connect()?;
+            let select = format!("SELECT {} FROM {table}", list(attributes.iter().map(|of| identifier(&of.name))));
+            self.attributes = attributes;
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
             return self.connection.insert(connection).send_query(&select);
         };
         let (mut fields, mut rejected, mut bytes) = (FieldSet::new(&self.source.schema)?, Vec::new(), 0);
         while fields.rows() < rows_max && bytes < BATCH_BYTES_MAX && !self.is_finished {
             match connection.poll()? {
-                Some(b'D') => rejected.extend(self.source.push(&mut fields, &connection.cells()?)),
+                Some(b'D') => rejected.extend(self.source.push(&mut fields, &self.attributes, &connection.cells()?)),
                 Some(tag) => self.is_finished = tag == b'Z',
                 None => break,
             }

@@ -5,20 +5,16 @@ use std::time::Duration;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::{Options, Secrets};
 
-use crate::server::{CONNECT_TIMEOUT, PORT, Server};
-use crate::tls::{MODES, Mode, Tls};
+use crate::server::{CONNECT_TIMEOUT, PORT, Preference, Server};
+use crate::tls::{MODES, Mode};
 
 pub fn server(options: &Options) -> Result<Server> {
     let mut server = Server {
-        host: String::new(),
-        port: PORT,
-        database: String::new(),
         user: options.text("username").unwrap_or_default().to_owned(),
         password: options.text("password").unwrap_or_default().to_owned(),
-        tls: Tls::default(),
         connect_timeout: options.duration("connection.max-retry-timeout")?.unwrap_or(CONNECT_TIMEOUT),
-        settings: Vec::new(),
         is_secret: options.secret_name("url").is_some(),
+        ..Server::default()
     };
     let url = options.required("url")?;
     if server.is_secret && url == Secrets::UNKNOWN {
@@ -32,47 +28,91 @@ pub fn server(options: &Options) -> Result<Server> {
 }
 
 fn read(url: &str, server: &mut Server) -> Result<(), String> {
-    const FORM: &str = "must be jdbc:postgresql://host:port/database, with one host";
-    let rest = url
-        .strip_prefix("jdbc:postgresql://")
-        .ok_or("must begin with jdbc:postgresql://: no other database can be reached yet")?;
+    const FORM: &str = "must have the form jdbc:postgresql://host:port/database";
+    let rest =
+        url.strip_prefix("jdbc:postgresql://").ok_or("must begin with jdbc:postgresql://; other databases are not supported")?;
     let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-    let (mut host, database) =
-        rest.split_once('/').filter(|(host, _)| !host.is_empty() && !host.contains([',', '@'])).ok_or(FORM)?;
-    if let Some((name, port)) = host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
-        (host, server.port) = (name, port.parse().map_err(|_| FORM)?);
-    }
-    server.host = host.trim_matches(['[', ']']).to_owned();
+    let (hosts, database) = rest.split_once('/').ok_or(FORM)?;
+    server.fallbacks = hosts.split(',').map(address).collect::<Option<_>>().ok_or(FORM)?;
+    (server.host, server.port) = server.fallbacks.remove(0);
     server.database = decoded(database).ok_or(FORM)?;
     let mut mode = None;
     for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, "true"));
-        let wrong = || format!("has a value that '{name}' can't have");
+        let wrong = || format!("has an invalid value for '{name}'");
         let value = decoded(value).ok_or_else(wrong)?;
         match (name, value.as_str()) {
             ("user", _) => server.user = value,
             ("password", _) => server.password = value,
             ("ssl", "true") => server.tls.mode = Mode::VerifyFull,
+            ("sslmode", "allow") => mode = Some(Mode::Prefer),
             ("sslmode", word) => {
-                mode = Some(Mode::named(word).ok_or_else(|| format!("must have an sslmode of {}", MODES.join(", ")))?)
+                mode = Some(
+                    Mode::named(word).ok_or_else(|| format!("has an invalid sslmode; expected one of {}", MODES.join(", ")))?,
+                )
             }
             ("sslrootcert", _) => server.tls.roots = Some(value),
             ("sslcert", _) => server.tls.certificate = Some(value),
             ("sslkey", _) => server.tls.key = Some(value),
-            ("currentSchema", _) => server.settings.push(("search_path", value)),
-            ("ApplicationName", _) => server.settings.push(("application_name", value)),
+            ("currentSchema", _) => server.search_path = Some(value),
+            ("ApplicationName", _) => server.application = value,
             ("connectTimeout", seconds) => {
                 server.connect_timeout =
                     Duration::from_secs(seconds.parse().ok().filter(|seconds| *seconds > 0).ok_or_else(wrong)?);
             }
-            // These match our behaviour anyway.
-            ("ssl", "false") | ("reWriteBatchedInserts", "true") | ("stringtype", "unspecified") | ("prepareThreshold", "0") => {}
-            _ if server.is_secret => return Err("has a parameter that has no effect here".to_owned()),
-            _ => return Err(format!("has the parameter '{name}', which has no effect here")),
+            ("socketTimeout", seconds) => {
+                let seconds = seconds.parse::<u32>().map_err(|_| wrong())?;
+                server.silence_max = if seconds == 0 { server.silence_max } else { Duration::from_secs(seconds.into()) };
+            }
+            ("targetServerType", word) => {
+                server.preference = match word {
+                    "any" => Preference::Any,
+                    "primary" | "master" => Preference::Require(false),
+                    "secondary" | "slave" => Preference::Require(true),
+                    "preferPrimary" => Preference::Prefer(false),
+                    "preferSecondary" | "preferSlave" => Preference::Prefer(true),
+                    _ => return Err(wrong()),
+                }
+            }
+            ("options", text) => read_settings(text, server).ok_or_else(wrong)?,
+            // These match our behaviour anyway; lost servers are found by a timeout.
+            ("ssl", "false")
+            | ("reWriteBatchedInserts", "true")
+            | ("stringtype", "unspecified")
+            | ("prepareThreshold", "0")
+            | ("tcpKeepAlive", "true" | "false")
+            | ("channelBinding", "disable" | "prefer") => {}
+            _ if server.is_secret => return Err("has an unsupported parameter".to_owned()),
+            _ => return Err(format!("has the unsupported parameter '{name}'")),
         }
     }
     server.tls.mode = mode.unwrap_or(server.tls.mode);
     Ok(())
+}
+
+fn address(text: &str) -> Option<(String, u16)> {
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, PORT),
+    };
+    (!host.is_empty() && !host.contains('@')).then(|| (host.trim_matches(['[', ']']).to_owned(), port))
+}
+
+/// Parses `-c name=value …`.
+fn read_settings(text: &str, server: &mut Server) -> Option<()> {
+    let mut words = text.split_whitespace();
+    while let Some(word) = words.next() {
+        let setting = if word == "-c" { words.next()? } else { word.strip_prefix("-c").or_else(|| word.strip_prefix("--"))? };
+        let (name, value) = setting.split_once('=')?;
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte)) {
+            return None;
+        }
+        match name {
+            "search_path" => server.search_path = Some(value.to_owned()),
+            _ => server.settings.push((name.to_owned(), value.to_owned())),
+        }
+    }
+    Some(())
 }
 
 fn decoded(text: &str) -> Option<String> {

@@ -66,7 +66,7 @@ fn a_crash_at_each_step_leaves_each_row_once() {
 
     assert!(start(at("j", "a", 1)).unwrap_err().message.contains("an old copy"));
     server.sql("UPDATE tiderace_commits SET checkpoint = 2");
-    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("set back"));
+    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("restored to an earlier state"));
     server.sql("DELETE FROM tiderace_commits");
     assert!(start(at("j", "b", 3)).unwrap_err().message.contains("has no row"));
 }

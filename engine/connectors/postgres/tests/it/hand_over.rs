@@ -48,6 +48,10 @@ impl Replica {
         }
     }
 
+    fn is_consistent(&self) -> bool {
+        self.source.is_consistent(std::slice::from_ref(&self.position))
+    }
+
     fn catch_up(&mut self, server: &Server, mark: i32) {
         server.sql(&format!("INSERT INTO t VALUES ('zzz', {mark}, 0)"));
         while !self.rows.contains(&format!("zzz|{mark}|0")) {
@@ -64,7 +68,7 @@ fn each_change_counts_once() {
     server.sql(
         r#"CREATE TABLE t (name text COLLATE "und-x-icu", n int, v int, long text, PRIMARY KEY (name, n));
         ALTER TABLE t REPLICA IDENTITY FULL; CREATE SEQUENCE s START 1000;
-        CREATE FUNCTION a_name() RETURNS text RETURN (ARRAY['a', 'B', 'ä', 'c''\', 'D', 'e'])[1 + floor(random() * 6)];
+        CREATE FUNCTION a_name() RETURNS text LANGUAGE sql AS $$ SELECT (ARRAY['a', 'B', 'ä', 'c''\', 'D', 'e'])[1 + floor(random() * 6)] $$;
         SELECT setseed(0); INSERT INTO t SELECT a_name(), n, 0 FROM generate_series(1, 400) n"#,
     );
     let columns = vec![
@@ -95,6 +99,7 @@ fn each_change_counts_once() {
         assert!(open.wait_with_output().unwrap().status.success());
     }
     assert_eq!(replica.rows.len(), 300, "it is still in the snapshot");
+    assert!(!replica.is_consistent());
     while replica.position[&1]["phase"] == "Snapshot" {
         replica.step();
     }
@@ -104,5 +109,16 @@ fn each_change_counts_once() {
     server.sql("INSERT INTO t SELECT 'big', n, 0, repeat('x', 100000) FROM generate_series(1, 120) n");
     replica.step();
     assert!(replica.rows.len() < before + 120, "it stands inside of the transaction");
+    assert!(!replica.is_consistent());
     replica.catch_up(&server, 2);
+    assert!(replica.is_consistent());
+
+    // With the memory for it, such a transaction comes in one poll.
+    let mut run = JobRun::default().with_checkpoints(RunCheckpoints::default());
+    run.buffer_bytes = 256 << 20;
+    replica.source.begin(&run).unwrap();
+    let before = replica.rows.len();
+    server.sql("INSERT INTO t SELECT 'whole', n, 0, repeat('x', 2500) FROM generate_series(1, 5000) n");
+    replica.step();
+    assert!(replica.rows.len() == before + 5000 && replica.is_consistent());
 }

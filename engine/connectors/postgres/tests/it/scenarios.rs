@@ -4,18 +4,22 @@
 //! |---|---|
 //! | `let NAME text` | `@NAME@` stands for the text; `CORES` and `INTERVAL` (between checkpoints, ms) are the next job's |
 //! | `postgres SQL`, `meanwhile SQL`, `join` | runs it; begins it; waits for that |
+//! | `hold SQL`, `release` | runs it in a transaction that stays open; commits the oldest of these |
 //! | `is CONDITION`, `until CONDITION` | holds in the database: now; soon |
 //! | `job SQL`, `plain SQL` | starts a job with new checkpoints; without any |
 //! | `checkpoint`, `kill`, `again` | waits for one; aborts the job; resumes from its checkpoint |
+//! | `stop` | stops the job with a last checkpoint |
+//! | `notes text` | the plan's notes have the text, or are "no notes" |
 //! | `opened` | waits until the job reports that it runs |
 //! | `kills N` | the job resumes in N processes, one after the other, and each gets SIGKILL |
 //! | `changed SQL` | resumes from the checkpoint with other statements |
 //! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot returns it |
 //! | `ends`, `fails CODE text` | how the job ends, or is refused |
-//! | `server VERB` | of `postgres.sh` |
+//! | `server VERB`, `shell COMMAND` | of `postgres.sh`; in the server's folder |
+//! | `N+ STEP` | only on PostgreSQL N or later; `TIDERACE_PG_VERSION` selects the server |
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -102,10 +106,18 @@ fn run(name: &str) {
     let script = (read("common") + &read(name)).replace("\n ", " ");
     let mut names = BTreeMap::from([
         ("PORT".to_owned(), server.port.to_string()),
+        // Bound for no more than a moment, so connections to it are refused.
+        ("CLOSED_PORT".to_owned(), std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()),
         ("HOME".to_owned(), server.home.path().display().to_string()),
     ]);
     let (mut job, mut background) = (Job::default(), Vec::new());
+    let (mut held, version) = (VecDeque::new(), server.sql("SHOW server_version_num").parse::<u32>().unwrap() / 10_000);
     for (at, line) in script.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+        let since = line.split_once("+ ").and_then(|(since, rest)| Some((since.parse::<u32>().ok()?, rest)));
+        let (since, line) = since.unwrap_or((0, line));
+        if version < since {
+            continue;
+        }
         println!("{line:.160}");
         let (step, text) = line.split_once(' ').unwrap_or((line, ""));
         let text = names.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("@{name}@"), value));
@@ -119,6 +131,29 @@ fn run(name: &str) {
                 .drain(..)
                 .map(|child| child.wait_with_output().unwrap())
                 .for_each(|ended| assert!(ended.status.success(), "{ended:?}")),
+            "hold" => {
+                let mut session = server.spawn("sql", &format!("BEGIN; {text}; SELECT 'held';\n"));
+                assert!(BufReader::new(session.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "held"));
+                held.push_back(session);
+            }
+            "release" => {
+                let mut session = held.pop_front().unwrap();
+                session.stdin.as_mut().unwrap().write_all(b"COMMIT;").unwrap();
+                assert!(session.wait_with_output().unwrap().status.success());
+            }
+            "shell" => {
+                let status = Command::new("sh").args(["-c", &text]).current_dir(server.home.path().join("postgres")).status();
+                assert!(status.unwrap().success());
+            }
+            "notes" => {
+                let notes = &job.run.as_ref().unwrap().as_ref().unwrap().plan().notes;
+                let notes = if notes.is_empty() { "no notes".to_owned() } else { format!("{notes:?}") };
+                assert!(notes.contains(&text), "{notes}");
+            }
+            "stop" => {
+                job.run.as_ref().unwrap().as_ref().unwrap().stop().unwrap();
+                job.end().unwrap();
+            }
             "server" => drop(server.run(word, "")),
             "is" => assert_eq!(answer(), "t", "{text}"),
             "until" => until(&text, || {
@@ -184,6 +219,21 @@ fn kills() {
 #[test]
 fn capture() {
     run("capture");
+}
+
+#[test]
+fn shared_slot() {
+    run("shared_slot");
+}
+
+#[test]
+fn catalog() {
+    run("catalog");
+}
+
+#[test]
+fn versions() {
+    run("versions");
 }
 
 #[test]

@@ -61,6 +61,54 @@ fn captured_transactions_are_committed_once_and_whole_across_aborts() {
 }
 
 #[test]
+fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
+    let server = Server::start();
+    server.sql(
+        "CREATE TABLE a (id int PRIMARY KEY, cents bigint); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE total (LIKE a INCLUDING ALL);
+         ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY FULL; CREATE TABLE seen (cents numeric); CREATE TABLE enough ();
+         INSERT INTO a SELECT n, 5 FROM generate_series(0, 99) n; INSERT INTO b TABLE a",
+    );
+    let repeat = |body: &str| {
+        let sql = format!(
+            "DO $$ DECLARE n int := 0; BEGIN WHILE NOT EXISTS (TABLE enough) LOOP
+               n := n + 1; {body}; COMMIT; PERFORM pg_sleep(0.004);
+             END LOOP; END $$;\n"
+        );
+        server.spawn("sql", &sql)
+    };
+    let sessions = [
+        repeat("UPDATE a SET cents = cents - n WHERE id = n % 100; UPDATE b SET cents = cents + n WHERE id = n * 7 % 99"),
+        repeat("INSERT INTO seen SELECT sum(cents) FROM total EXCEPT TABLE seen"),
+    ];
+    let cdc = |name: &str| {
+        format!(
+            "CREATE TABLE {name} (id INT, cents BIGINT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{}', {LOGIN},
+               'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = 'bank',
+               'scan.incremental.snapshot.chunk.size' = '2');",
+            server.port
+        )
+    };
+    let sql = [cdc("a"), cdc("b"), jdbc(&server, "total (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)", "")].concat()
+        + "INSERT INTO total SELECT a.id % 10, sum(a.cents + b.cents) FROM a JOIN b ON a.id = b.id GROUP BY a.id % 10;";
+    let mut group = Group::new(2, connectors(), Some(&server.home.path().join("state")));
+    (group.cores, group.checkpoint_interval_ms) = (2, 25);
+    for worker in [1, 0] {
+        let run = group.start(&sql);
+        for _ in 0..8 {
+            let before = server.sql("TABLE total ORDER BY id");
+            run.until(|| server.sql("TABLE total ORDER BY id") != before);
+        }
+        run.abort(worker);
+    }
+    let run = group.start(&sql);
+    server.sql("INSERT INTO enough DEFAULT VALUES");
+    sessions.into_iter().for_each(|session| assert!(session.wait_with_output().unwrap().status.success()));
+    run.until(|| is_same(&server, "TABLE total", "SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1"));
+    run.stop();
+    assert_eq!(server.sql("SELECT cents FROM seen WHERE cents <> 1000"), "");
+}
+
+#[test]
 fn a_table_is_scanned_once_and_looked_up_and_written_by_all_workers() {
     let server = Server::start();
     server.sql(
