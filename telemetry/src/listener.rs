@@ -86,15 +86,16 @@ pub async fn serve(
     let admission =
         Admission { router, connections: Connections::new(limits.connections_max), limits, observer: observer.clone() };
     let acceptor = PlainAcceptor { stall: limits.stall, observer };
-    // With HTTP/1, a connection has one request in flight at a time.
-    let mut server = Server::from_listener(listener).handle(handle).http1_only();
+    let mut server = Server::from_listener(listener).handle(handle);
     server.http_builder().http1().timer(TokioTimer::new()).header_read_timeout(limits.head).max_buf_size(HEAD_BYTES_MAX);
+    // With HTTP/1, a connection has one request in flight at a time, and no untimed wait for the protocol's first bytes.
+    // `acceptor` resets that choice, so it comes after.
     match tls {
         Some(config) => {
             let acceptor = RustlsAcceptor::new(config).handshake_timeout(limits.handshake).acceptor(acceptor);
-            server.acceptor(TlsAcceptor(acceptor)).serve(admission).await
+            server.acceptor(TlsAcceptor(acceptor)).http1_only().serve(admission).await
         }
-        None => server.acceptor(acceptor).serve(admission).await,
+        None => server.acceptor(acceptor).http1_only().serve(admission).await,
     }
 }
 

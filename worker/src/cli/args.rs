@@ -463,6 +463,10 @@ pub(crate) struct ExplainArgs {
     /// Output format
     #[arg(long, value_enum, default_value_t = PlanFormat::Text)]
     pub format: PlanFormat,
+
+    /// Also print the plan of each query after each planner pass, even if planning fails
+    #[arg(long, conflicts_with = "format")]
+    pub trace: bool,
 }
 
 /// The output format of a plan.

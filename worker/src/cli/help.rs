@@ -90,6 +90,7 @@ its final status. When the job fails, the process writes the cause to the termin
 pub(super) const EXPLAIN: &str = "\
 Examples:
   tiderace explain job.sql
+  tiderace explain job.sql --trace
   tiderace explain job.yaml --format json | jq .
   tiderace explain job.sql --format html > plan.html && xdg-open plan.html";
 

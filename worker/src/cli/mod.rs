@@ -103,7 +103,7 @@ impl Console {
         if arguments.format == CheckFormat::Json {
             return self.check_as_json(arguments);
         }
-        match self.plan(&arguments.job) {
+        match self.plan(&arguments.job, false) {
             Ok((file, plan)) => {
                 plan_check::notes(&plan, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
@@ -131,7 +131,7 @@ impl Console {
     }
 
     fn explain(&self, arguments: &ExplainArgs) -> Exit {
-        let (file, plan) = match self.plan(&arguments.job) {
+        let (file, plan) = match self.plan(&arguments.job, arguments.trace) {
             Ok(planned) => planned,
             Err(exit) => return exit,
         };
@@ -148,7 +148,7 @@ impl Console {
         }
     }
 
-    fn plan(&self, arguments: &JobArgs) -> Result<(JobFile, JobPlan), Exit> {
+    fn plan(&self, arguments: &JobArgs, prints_trace: bool) -> Result<(JobFile, JobPlan), Exit> {
         let file = self.read(arguments)?;
         let cores = if file.replicas > 1 {
             // The plan is for the cluster, whatever this machine has.
@@ -157,6 +157,14 @@ impl Console {
             Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?.cores
         };
         let given = Given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
+        if prints_trace {
+            // Errors are reported below, along with those of the checks for several workers.
+            let (_, trace) = planning::planner(&file, &given, file.replicas * cores).plan_traced(&file.sql);
+            match self.rows(&printable(&trace)) {
+                Exit::Success => {}
+                exit => return Err(exit),
+            }
+        }
         match planning::plan_for_workers(&file, &given, file.replicas, cores) {
             Ok(plan) => Ok((file, plan)),
             Err(errors) => Err(self.refuse(&Located::in_sql(&errors, &file), &errors)),

@@ -5,7 +5,7 @@ use tiderace_crds::admin::Problem;
 use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
-use tiderace_engine::plan::{ExplainFormat, JobPlan};
+use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
 
 use crate::cli::args::{CheckArgs, JobArgs};
@@ -70,7 +70,7 @@ pub(crate) fn planned_cores(file: &JobFile) -> usize {
 /// SHA-256 over the physical plan: the nodes with their keys, times, state and routes, the settings and the number of partitions.
 pub(crate) fn plan_hash(plan: &JobPlan, file: &JobFile) -> String {
     let mut hash = Sha256::new();
-    hash.update(plan.explain(ExplainFormat::Json));
+    hash.update(plan.fingerprint());
     for (key, value) in &file.config {
         hash.update([0]);
         hash.update(key);

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use arrow::datatypes::SchemaRef;
-use tiderace_engine::connect::memory::MemoryOutput;
-use tiderace_engine::connect::{Connectors, Secrets, SinkRef, SourceRef, TableSpec};
+use tiderace_engine::connect::{Secrets, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
-use tiderace_engine::plan::{self, Edition, JobPlan, PlanOptions};
+use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::JobOptions;
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_protocol::WORKERS_MAX;
@@ -86,7 +84,7 @@ impl Given {
 
 /// Plans the job as written.
 pub(crate) fn plan(file: &JobFile, given: &Given, cores: usize, collect_results: bool) -> Result<JobPlan, Diagnostics> {
-    plan_in(Edition::default(), file, given, cores, collect_results)
+    planner(file, given, cores).collect_results(collect_results).plan(&file.sql)
 }
 
 /// Plans the job for `workers` workers of `cores` cores each, and checks that it can run on them.
@@ -125,22 +123,14 @@ pub(crate) fn check_workers(plan: &JobPlan) -> Result<(), Diagnostic> {
     plan.graph.check_workers()
 }
 
-/// Plans the job with the types of an edition.
-pub(crate) fn plan_in(
-    edition: Edition,
-    file: &JobFile,
-    given: &Given,
-    cores: usize,
-    collect_results: bool,
-) -> Result<JobPlan, Diagnostics> {
-    let config = config(file, given);
-    let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
-    plan::plan_with(
-        &crate::job::connectors::all(),
-        edition,
-        &file.sql,
-        &PlanOptions { variables, secrets, config, cores, collect_results },
-    )
+/// The planner for a job on `cores` cores.
+pub(crate) fn planner(file: &JobFile, given: &Given, cores: usize) -> Planner {
+    Planner::new()
+        .connectors(crate::job::connectors::all())
+        .variables(given.variables.clone())
+        .secrets(given.secrets.clone())
+        .config(config(file, given))
+        .cores(cores)
 }
 
 /// Plans the job with each table's source passed through `replace`, and bare queries collected in memory.
@@ -148,36 +138,9 @@ pub(crate) fn plan_with_sources(
     file: &JobFile,
     given: &Given,
     cores: usize,
-    replace: &(dyn Fn(&str, SourceRef) -> SourceRef + Sync),
+    replace: impl Fn(&str, SourceRef) -> SourceRef + Send + Sync + 'static,
 ) -> Result<JobPlan, Diagnostics> {
-    let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
-    let options = PlanOptions { variables, secrets, config: config(file, given), cores, collect_results: true };
-    let connectors = crate::job::connectors::all();
-    plan::plan_for(Some(&ReplacedSources(&connectors, replace)), &connectors, Edition::default(), &file.sql, &options)
-}
-
-struct ReplacedSources<'a>(&'a Connectors, &'a (dyn Fn(&str, SourceRef) -> SourceRef + Sync));
-
-impl std::fmt::Debug for ReplacedSources<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ReplacedSources")
-    }
-}
-
-impl plan::Program for ReplacedSources<'_> {
-    fn source(&self, table: &TableSpec<'_>) -> Result<Option<SourceRef>, Diagnostic> {
-        let name = table.options.iter().find(|(key, _)| *key == "connector").map(|(_, name)| name);
-        let make = name.and_then(|name| self.0.connector(&name)?.spec().source);
-        make.map(|make| Ok(self.1(table.name, make(table)?))).transpose()
-    }
-
-    fn sink(&self, _table: &TableSpec<'_>) -> Result<Option<SinkRef>, Diagnostic> {
-        Ok(None)
-    }
-
-    fn result(&self, _name: &str, _schema: &SchemaRef) -> SinkRef {
-        MemoryOutput::default().sink()
-    }
+    planner(file, given, cores).collect_results(true).wrap_sources(std::sync::Arc::new(replace)).plan(&file.sql)
 }
 
 /// The settings of the manifest and of the command line.
@@ -185,36 +148,6 @@ pub(crate) fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> 
     let mut config = file.config.clone();
     config.extend(given.settings.iter().map(|(key, value)| (key.clone(), value.clone())));
     config
-}
-
-/// The job's definition, with which checkpoints are compared: its statements, and values outside of them that change their meaning.
-pub(crate) fn definition(file: &JobFile, given: &Given) -> String {
-    plan::definition_with(&crate::job::connectors::all(), Edition::default(), &file.sql, &given.variables, &config(file, given))
-}
-
-/// How a job resumes from checkpoints of an earlier edition.
-pub(crate) struct Earlier {
-    /// What the checkpoints are compared with.
-    pub definition: String,
-    /// The plan that created their state; `None` if there is no state to restore.
-    pub plan: Option<JobPlan>,
-}
-
-/// Looks for checkpoints of an earlier edition; `has` returns whether any exist for a definition.
-pub(crate) fn earlier(
-    plan: &JobPlan,
-    file: &JobFile,
-    given: &Given,
-    cores: usize,
-    has: impl FnOnce(&str) -> bool,
-) -> Result<Option<Earlier>, Diagnostics> {
-    let definition =
-        plan::definition_with(&crate::job::connectors::all(), Edition::First, &file.sql, &given.variables, &config(file, given));
-    if !has(&definition) {
-        return Ok(None);
-    }
-    let plan = if plan.keeps_state() { Some(plan_in(Edition::First, file, given, cores, false)?) } else { None };
-    Ok(Some(Earlier { definition, plan }))
 }
 
 /// Plans the job to run it. Bare queries are collected for a table at the end when the input ends by itself, and printed as they change

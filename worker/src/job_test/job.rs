@@ -65,13 +65,17 @@ impl TestedJob {
         let unneeded = Unneeded::in_sql(&file.sql, &variables);
         let mut given = Given { variables, settings, secrets: Secrets::named(unneeded.secrets.iter().cloned()) };
         given.variables.extend(unneeded.variables.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
-        let read = Mutex::new(BTreeMap::new());
-        let record = |table: &str, real: SourceRef| -> SourceRef {
-            read.lock().unwrap_or_else(PoisonError::into_inner).insert(table.to_owned(), real.is_append_only());
+        let read = Arc::new(Mutex::new(BTreeMap::new()));
+        let recorded = read.clone();
+        let record = move |table: &str, real: SourceRef| -> SourceRef {
+            recorded.lock().unwrap_or_else(PoisonError::into_inner).insert(table.to_owned(), real.is_append_only());
             Arc::new(StandIn { real, given: Vec::new() })
         };
-        match planning::plan_with_sources(&file, &given, cores, &record) {
-            Ok(plan) => Ok(Self { file, plan, read: read.into_inner().unwrap_or_else(PoisonError::into_inner), given, cores }),
+        match planning::plan_with_sources(&file, &given, cores, record) {
+            Ok(plan) => {
+                let read = read.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                Ok(Self { file, plan, read, given, cores })
+            }
             Err(errors) => {
                 let errors = Diagnostics(errors.0.into_iter().map(|error| unneeded.explain(error)).collect());
                 Err(Refusal { located: Located::in_sql(&errors, &file), diagnostics: errors })
@@ -81,10 +85,11 @@ impl TestedJob {
 
     /// A fresh plan for a case, whose lookup joins read `rows`.
     pub fn plan_for(&self, rows: &TableRows) -> Result<JobPlan, Diagnostics> {
-        let replace = |table: &str, real: SourceRef| -> SourceRef {
+        let rows = rows.clone();
+        let replace = move |table: &str, real: SourceRef| -> SourceRef {
             Arc::new(StandIn { real, given: rows.get(table).cloned().unwrap_or_default() })
         };
-        planning::plan_with_sources(&self.file, &self.given, self.cores, &replace)
+        planning::plan_with_sources(&self.file, &self.given, self.cores, replace)
     }
 
     /// The tables that the job reads.

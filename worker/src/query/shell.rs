@@ -147,6 +147,7 @@ fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
     match (word.to_ascii_lowercase().as_str(), rest) {
         ("quit" | "exit" | "q", _) => return false,
         ("help" | "?" | "h", _) => drop(console.rows(HELP)),
+        ("schema" | "d", "") if asker.session.names().next().is_none() => return command(console, asker, "tables"),
         ("tables" | "dt", _) => {
             let names: Vec<&str> = asker.session.names().collect();
             let text = if names.is_empty() {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Slot;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
-use tiderace_engine::plan::{ExplainFormat, JobPlan, ViewQuery};
+use tiderace_engine::plan::{JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::{CheckpointOptions, Found, JobOptions, JobProgress, find_checkpoint};
 
@@ -75,28 +75,29 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
     };
     plan_check::notes(&plan, &file).iter().for_each(|note| console.info(note));
-    let mut checkpoints = checkpoints(arguments, &plan, &file, &given);
+    let mut checkpoints = checkpoints(arguments, &plan);
     let earlier = checkpoints.as_ref().map(|options| {
         let has =
             |definition: &str| CheckpointOptions { definition: definition.to_owned(), ..options.clone() }.is_of_definition();
-        planning::earlier(&plan, &file, &given, demand.cores, has)
+        planning::planner(&file, &given, demand.cores).resume(&file.sql, &plan, has)
     });
     let earlier = match earlier.transpose() {
         Ok(earlier) => earlier.flatten(),
         Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
     };
-    let mut plan_of_state = None;
-    if let (Some(earlier), Some(options)) = (earlier, &mut checkpoints) {
-        options.definition = earlier.definition;
-        plan_of_state = earlier.plan;
+    if let (Some(earlier), Some(options)) = (&earlier, &mut checkpoints) {
+        earlier.definition().clone_into(&mut options.definition);
     }
-    let is_same = |old: &JobPlan| old.explain(ExplainFormat::Json) == plan.explain(ExplainFormat::Json);
-    if plan_of_state.as_ref().is_some_and(|old| !is_same(old)) {
+    if earlier.as_ref().is_some_and(|old| old.edition() != plan.edition() && old.fingerprint() != plan.fingerprint()) {
         console
             .info("the checkpoint is from an earlier version, so numbers keep the types of that version; a new job uses the current types");
     }
+    let known_notes = plan_check::notes(&plan, &file);
+    for note in earlier.iter().flat_map(|old| plan_check::notes(old, &file)).filter(|note| !known_notes.contains(note)) {
+        console.info(&note);
+    }
     let plan = match &checkpoints {
-        _ if plan_of_state.is_some() => plan_of_state.unwrap_or(plan),
+        _ if earlier.is_some() => earlier.unwrap_or(plan),
         // Rows that were collected before a crash would be missing in the table.
         Some(_) if !arguments.changes && !plan.results.is_empty() => match planning::plan_to_run(&file, &given, &demand, true) {
             Ok(plan) => plan,
@@ -328,13 +329,13 @@ fn drive(
 }
 
 /// Where checkpoints go, if anywhere: the command line wins over SET and `config`.
-fn checkpoints(arguments: &RunArgs, plan: &JobPlan, file: &JobFile, given: &Given) -> Option<CheckpointOptions> {
+fn checkpoints(arguments: &RunArgs, plan: &JobPlan) -> Option<CheckpointOptions> {
     let directory = arguments.checkpoint_dir.clone().or_else(|| plan.settings.checkpoint_directory.clone())?;
     let interval_ms = u64::try_from(plan.settings.checkpoint_interval.as_millis()).unwrap_or(u64::MAX);
     Some(CheckpointOptions {
         directory,
         interval_ms,
-        definition: planning::definition(file, given),
+        definition: plan.definition().to_owned(),
         reopens_finished: !arguments.query.is_empty(),
     })
 }

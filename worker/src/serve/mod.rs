@@ -13,6 +13,7 @@
 
 mod admin;
 mod answer;
+mod empty_start;
 mod end_mark;
 pub(crate) mod exceptions;
 mod fence;

@@ -9,10 +9,11 @@ use tiderace_crds::admin::v1::StatusReply;
 use tiderace_crds::admin::{CHECKPOINTED_FILE, Problem, WorkerState};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::plan::{Edition, JobPlan};
+use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint, remove_finished};
 use tiderace_storage::{PressureOptions, PressureWorker};
 
+use super::empty_start::JobSize;
 use super::host::{self, Host, Planned};
 use super::peers::Membership;
 use super::start::Start;
@@ -24,7 +25,6 @@ use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::slots::Slots;
 use crate::job::{machine, plan_check, secret_files};
-use crate::output::progress::counted;
 
 /// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
 const STATE_MEMORY_PERCENT: u64 = 60;
@@ -142,8 +142,8 @@ fn open_work_directory(host: &Host, arguments: &ServeArgs, start: &Start) -> Res
 /// What all runs of this process have in common.
 struct Setup<'a> {
     file: &'a JobFile,
-    given: Given,
-    edition: Edition,
+    /// Plans the job with the edition and the plan version of its checkpoints.
+    planner: Planner,
     /// Of all workers together.
     all_cores: usize,
     plan_hash: String,
@@ -183,27 +183,29 @@ impl<'a> Setup<'a> {
         tracing::info!(job = file.name, plan_hash, cores, workers, budget_bytes, "planned");
         drop(span);
         let directory = checkpoint_directory(&plan, membership);
-        let (mut edition, mut checkpoints) = (Edition::default(), None);
+        let (mut planner, mut checkpoints) = (planning::planner(file, &given, all_cores), None);
         if let Some(directory) = &directory {
             let mut options = CheckpointOptions {
                 directory: arguments.work_directory.join(directory),
                 interval_ms: millis(plan.settings.checkpoint_interval),
-                definition: planning::definition(file, &given),
+                definition: plan.definition().to_owned(),
                 reopens_finished: false,
             };
             if let Some(uid) = &start.uid {
                 take_over_checkpoints(&options.directory, uid).map_err(one)?;
             }
-            // Earlier editions ran on one worker.
+            // Earlier editions and plan versions ran on one worker.
             let has = |definition: &str| {
                 let options = CheckpointOptions { definition: definition.to_owned(), ..options.clone() };
                 workers == 1 && options.has_revision(all_cores, file.max_parallelism)
             };
-            if let Some(earlier) = planning::earlier(&plan, file, &given, all_cores, has).map_err(errors)? {
-                options.definition = earlier.definition;
-                if let Some(earlier) = earlier.plan {
-                    (edition, plan) = (Edition::First, earlier);
+            if let Some(earlier) = planner.resume(&file.sql, &plan, has).map_err(errors)? {
+                for rule in earlier.withheld_rules() {
+                    tracing::warn!(version = %earlier.version(), withheld_rule = %rule, "resuming with the plan version of the checkpoint");
                 }
+                earlier.definition().clone_into(&mut options.definition);
+                planner = planner.edition(earlier.edition()).version(earlier.version());
+                plan = earlier;
             }
             // A changed job starts without state; a reverted job resumes from its old checkpoints.
             checkpoints = Some(options.for_revision(all_cores, file.max_parallelism).map_err(|error| {
@@ -211,10 +213,12 @@ impl<'a> Setup<'a> {
                 one(Diagnostic::new(Code::CheckpointFailed, message))
             })?);
         }
-        let definition = checkpoints.as_ref().map_or_else(|| planning::definition(file, &given), |own| own.definition.clone());
-        let resumes = checkpoints.as_ref().is_some_and(|own| has_checkpoint(own, all_cores, file));
-        if !resumes {
-            warn_of_other_sizes(&arguments.work_directory, &plan, membership, definition, all_cores, file);
+        let size = JobSize { workers, all_cores, max_parallelism: file.max_parallelism };
+        if !checkpoints.as_ref().is_some_and(|own| size.has_checkpoint(own)) {
+            let named = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(CHECKPOINT_DIRECTORY_DEFAULT));
+            // Where checkpoints go depends on the number of workers.
+            let shared = arguments.work_directory.join(named);
+            size.warn_of_unused_checkpoints(&[shared.join(worker_directory(membership)), shared], plan.definition());
         }
         let checkpoint_interval = directory.is_some().then_some(plan.settings.checkpoint_interval);
         let kept = Planned::kept(&plan.graph);
@@ -232,12 +236,11 @@ impl<'a> Setup<'a> {
             ..JobOptions::default()
         };
         let keeps_slots = directory.map(|directory| file.folders.as_ref().is_none_or(|all| all.may_outlive_job(&directory)));
-        Ok((Self { file, given, edition, all_cores, plan_hash, options, keeps_slots }, plan))
+        Ok((Self { file, planner, all_cores, plan_hash, options, keeps_slots }, plan))
     }
 
     fn plan(&self) -> Result<JobPlan, Problems> {
-        planning::plan_in(self.edition, self.file, &self.given, self.all_cores, false)
-            .map_err(|errors| plan_check::problems_in(&errors, self.file))
+        self.planner.plan(&self.file.sql).map_err(|errors| plan_check::problems_in(&errors, self.file))
     }
 
     /// Starts this worker's Raft node.
@@ -294,42 +297,6 @@ fn checkpoint_directory(plan: &JobPlan, membership: &Membership) -> Option<PathB
 
 fn worker_directory(membership: &Membership) -> String {
     format!("worker-{}", membership.ordinal())
-}
-
-fn has_checkpoint(options: &CheckpointOptions, all_cores: usize, file: &JobFile) -> bool {
-    matches!(find_checkpoint(options, all_cores, file.max_parallelism), Ok(Some(_)))
-}
-
-/// State cannot be rescaled, so a job with another number of cores is another revision, which starts empty.
-fn warn_of_other_sizes(
-    work: &Path,
-    plan: &JobPlan,
-    membership: &Membership,
-    definition: String,
-    all_cores: usize,
-    file: &JobFile,
-) {
-    let named = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(CHECKPOINT_DIRECTORY_DEFAULT));
-    let mut options = CheckpointOptions { directory: PathBuf::new(), interval_ms: 0, definition, reopens_finished: false };
-    for directory in [work.join(named), work.join(named).join(worker_directory(membership))] {
-        options.directory = directory;
-        let was_used = |cores: &usize| {
-            options.has_revision(*cores, file.max_parallelism)
-                && options.clone().for_revision(*cores, file.max_parallelism).is_ok_and(|own| has_checkpoint(&own, *cores, file))
-        };
-        if let Some(cores) = (1..=JobOptions::CORES_MAX).filter(|cores| *cores != all_cores).find(was_used) {
-            tracing::warn!(
-                code = %Code::CheckpointMismatch,
-                hint = "to resume from that checkpoint, restart with the previous --workers and resources.cpu",
-                "starting with empty state: the checkpoint in {} was taken on {} in total, and the job now has {} on {}",
-                options.directory.display(),
-                counted(cores as u64, "core"),
-                counted(all_cores as u64, "core"),
-                counted(membership.workers() as u64, "worker"),
-            );
-            return;
-        }
-    }
 }
 
 /// A job that was deleted and recreated resumes its predecessor's unfinished work, and reruns work that had finished.

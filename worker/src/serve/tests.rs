@@ -629,8 +629,10 @@ async fn who_dawdles_is_cut_off() {
     let mut silent = TcpStream::connect(worker.admin).await.unwrap();
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, silent.read_to_end(&mut rest)).await.unwrap().unwrap();
-    // Half a head.
+    // No head, and half a head.
     let worker = Worker::start(limits(|limits| limits.head = quick), PATIENCE).await;
+    let silent = TcpStream::connect(worker.health).await.unwrap();
+    assert_ne!(tokio::time::timeout(PATIENCE / 2, answer(silent)).await.unwrap().0, 200);
     let mut half = TcpStream::connect(worker.health).await.unwrap();
     half.write_all(b"GET /livez HTTP/1.1\r\nHost").await.unwrap();
     let (status, _) = tokio::time::timeout(PATIENCE / 2, answer(half)).await.unwrap();

@@ -95,11 +95,11 @@ pub(super) fn plan(
     Ok(plan)
 }
 
-pub(super) fn checkpoint_options(file: &JobFile, given: &Given, plan: &JobPlan, own: &WorkerDirectory) -> CheckpointOptions {
+pub(super) fn checkpoint_options(plan: &JobPlan, own: &WorkerDirectory) -> CheckpointOptions {
     CheckpointOptions {
         directory: own.checkpoints(),
         interval_ms: u64::try_from(plan.settings.checkpoint_interval.as_millis()).unwrap_or(u64::MAX),
-        definition: planning::definition(file, given),
+        definition: plan.definition().to_owned(),
         reopens_finished: false,
     }
 }
@@ -156,8 +156,7 @@ impl Child {
             planned.map_err(|errors| first(errors).unwrap_or_else(|| Diagnostic::new(Code::Internal, "cannot plan the job")))
         };
         let mut plan = new_plan()?;
-        let checkpoints =
-            CheckpointOptions { reopens_finished: job.exports_views, ..checkpoint_options(&file, &given, &plan, &own) };
+        let checkpoints = CheckpointOptions { reopens_finished: job.exports_views, ..checkpoint_options(&plan, &own) };
         let found = find_checkpoint(&checkpoints, all_cores, job.max_parallelism)?;
         let group = self.join(&own, found.map_or(0, |found| found.version))?;
         let worker = group.worker(&crate::job::plan_check::plan_hash(&plan, &file), job.expects_checkpoint);

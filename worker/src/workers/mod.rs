@@ -133,7 +133,7 @@ impl<'a> Launch<'a> {
             None => Directory::create(self.shape)?,
         };
         let first = WorkerDirectory::of(&directory.path, 0);
-        let checkpoints: CheckpointOptions = child::checkpoint_options(self.file, &self.given, &self.plan, &first);
+        let checkpoints: CheckpointOptions = child::checkpoint_options(&self.plan, &first);
         let found = find_checkpoint(&checkpoints, self.shape.workers * self.shape.cores, self.file.max_parallelism)?;
         if let Some(found) = &found {
             console.info(&run::resume_note(found, &directory.path, !self.queries.is_empty()));

@@ -74,3 +74,28 @@ fn the_first_example_has_no_notes() {
     let out = tiderace(&["check", crate::EXAMPLE, "-D", crate::EVENTS]);
     assert!(out.exit == 0 && out.notes.lines().count() == 1, "{}", out.notes);
 }
+
+#[test]
+fn a_trace_precedes_the_plan() {
+    let sql = "CREATE TABLE t (a INT) WITH (connector = 'datagen'); SELECT a + 1 AS b FROM t WHERE a > 0;";
+    let (plain, traced) = (tiderace_with(&["explain", "-"], sql), tiderace_with(&["explain", "-", "--trace"], sql));
+    assert!(
+        traced.exit == 0 && traced.rows.strip_suffix(&plain.rows).is_some_and(|trace| trace.contains("Filter")),
+        "{}",
+        traced.rows
+    );
+    assert_eq!(tiderace_with(&["explain", "-", "--trace", "--format=json"], sql).exit, 2);
+}
+
+#[test]
+fn a_warning_of_a_connector_is_printed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.csv");
+    std::fs::write(&path, "id,amount\n1,5\n").unwrap();
+    let sql = "CREATE TABLE t (id INT, amout INT) WITH (connector = 'filesystem', path = '${path}', format = 'csv', 'csv.header' = 'true');
+        SELECT * FROM t;";
+    for size in ["--cores=1", "--workers=2"] {
+        let out = tiderace_with(&["run", "-", size, &format!("-Dpath={}", path.display())], sql);
+        assert!(out.notes.lines().any(|line| line.starts_with("warning: ") && line.contains("amout")), "{size}: {}", out.notes);
+    }
+}

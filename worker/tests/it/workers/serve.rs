@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tiderace_engine::plan::{Edition, definition_in};
+use tiderace_engine::plan::{Edition, PlanVersion, Planner};
 use tiderace_engine::runtime::CheckpointOptions;
 
 use super::pods::Pods;
@@ -170,9 +170,9 @@ fn certificates_of_the_peer_port_rotate_without_a_restart() {
 #[test]
 fn another_number_of_workers_says_that_it_starts_empty() {
     let mut pods = Pods::new(2);
-    let mut run = |workers: usize| {
+    let mut run = |workers: usize, filter: &str| {
         pods.resize(workers);
-        pods.set_job(&format!("{FAST_CHECKPOINTS} {ENDLESS}"));
+        pods.set_job(&format!("{FAST_CHECKPOINTS} {ENDLESS} {filter}"));
         let before = pods.log(0).len();
         pods.start_all();
         pods.await_status(0, |status| status["state"] == "Running" && status["checkpointsCompleted"] != 0);
@@ -180,12 +180,13 @@ fn another_number_of_workers_says_that_it_starts_empty() {
         pods.epoch += 1;
         pods.log(0)[before..].lines().find(|line| line.contains("starting with empty state")).map(str::to_owned)
     };
-    assert_eq!(run(2), None);
+    assert_eq!(run(2, ""), None);
     for (workers, size) in [(1, "1 core on 1 worker"), (3, "3 cores on 3 workers")] {
-        let warning = run(workers).unwrap();
+        let warning = run(workers, "").unwrap();
         assert!(["WARN", "taken on 2 cores", size].iter().all(|part| warning.contains(part)), "{warning}");
     }
-    assert_eq!(run(2), None, "the hint works");
+    assert_eq!(run(2, ""), None, "the hint works");
+    assert!(run(2, "WHERE id > 0").unwrap().contains("belongs to another revision"));
     assert!(pods.log(0).contains("resuming from a checkpoint"));
 }
 
@@ -311,7 +312,8 @@ fn one_worker_resumes_the_checkpoint_of_a_release() {
     job["spec"]["config"] = json!({"checkpoint.directory": "."});
     std::fs::write(pods.path(0, "job/job.yaml"), job.to_string()).unwrap();
     let config = serde_json::from_value(job["spec"]["config"].clone()).unwrap();
-    let definition = definition_in(Edition::First, &sql, &Default::default(), &config);
+    let released = Planner::new().edition(Edition::First).version(PlanVersion::FIRST).config(config);
+    let definition = released.plan(&sql).unwrap().definition().to_owned();
     let options = CheckpointOptions { directory: pods.path(0, "work"), interval_ms: 0, definition, reopens_finished: false };
     std::fs::create_dir(&options.directory).unwrap();
     copy(&data.join("checkpoints"), &options.for_revision(1, 256).unwrap().directory);
