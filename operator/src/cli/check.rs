@@ -75,15 +75,15 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for right in RIGHTS {
         let (resource, subresource) = right.resource.split_once('/').map_or((right.resource, None), |(r, s)| (r, Some(s)));
-        for (place, verb) in
-            namespaces_for(right, args).iter().flat_map(|place| right.verbs.iter().map(move |verb| (place, verb)))
+        for (scope, verb) in
+            namespaces_for(right, args).iter().flat_map(|scope| right.verbs.iter().map(move |verb| (scope, verb)))
         {
             let attributes = ResourceAttributes {
                 group: Some(right.group.to_owned()),
                 resource: Some(resource.to_owned()),
                 subresource: subresource.map(ToOwned::to_owned),
                 verb: Some((*verb).to_owned()),
-                namespace: place.clone(),
+                namespace: scope.clone(),
                 ..ResourceAttributes::default()
             };
             let review = SelfSubjectAccessReview {
@@ -95,9 +95,9 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
             };
             let answer = reviews.create(&PostParams::default(), &review).await.context("cannot check permissions")?;
             if !answer.status.is_some_and(|status| status.allowed) {
-                let place =
-                    place.as_deref().map_or_else(|| "the whole cluster".to_owned(), |namespace| format!("namespace {namespace}"));
-                problems.push(format!("missing permission to {verb} {} in {place} (needed for: {})", right.resource, right.why));
+                let scope =
+                    scope.as_deref().map_or_else(|| "the whole cluster".to_owned(), |namespace| format!("namespace {namespace}"));
+                problems.push(format!("missing permission to {verb} {} in {scope} (needed for: {})", right.resource, right.why));
             }
         }
     }

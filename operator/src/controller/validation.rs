@@ -51,14 +51,14 @@ mod tests {
 
     #[test]
     fn what_no_worker_can_run_is_told_with_the_field() {
-        let told = |more: serde_json::Value| {
+        let error = |more: serde_json::Value| {
             let mut spec = json!({"sql": {"inline": "SELECT 1"}});
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             invalid(&serde_json::from_value(spec).unwrap())
         };
-        assert_eq!(told(json!({})), None);
-        assert_eq!(told(json!({"resources": {"memory": "128Mi"}})), None);
-        assert_eq!(told(json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 8}})), None);
+        assert_eq!(error(json!({})), None);
+        assert_eq!(error(json!({"resources": {"memory": "128Mi"}})), None);
+        assert_eq!(error(json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 8}})), None);
         for (more, field) in [
             (json!({"replicas": 2}), "spec.replicas is 2: several workers need spec.storage"),
             (json!({"replicas": 33, "storage": {"size": "1Gi"}}), "at most 32 workers"),
@@ -72,7 +72,7 @@ mod tests {
             (json!({"resources": {"memory": 8}}), "spec.resources.memory is 8:"),
             (json!({"resources": {"memory": "127Mi"}}), "at least 128Mi"),
         ] {
-            assert!(told(more.clone()).unwrap().contains(field), "{more}");
+            assert!(error(more.clone()).unwrap().contains(field), "{more}");
         }
     }
 }

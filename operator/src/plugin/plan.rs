@@ -17,7 +17,6 @@ use tiderace_crds::v1alpha1::{Manifest, StreamingJob};
 use super::cli::{CheckArgs, ExplainArgs, PlanningArgs};
 use super::status::jobs;
 use super::{Outcome, Session, explain_error};
-use crate::controller::render::names;
 
 /// How often the pod is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -39,11 +38,11 @@ pub(crate) async fn check(session: &Session, arguments: &CheckArgs, out: &mut dy
 fn write_reply(job: &str, reply: &PlanCheckReply, out: &mut dyn Write) -> anyhow::Result<()> {
     for (word, problems) in [("error", &reply.errors), ("warning", &reply.warnings)] {
         for problem in problems {
-            let place = match (problem.line, problem.column) {
+            let position = match (problem.line, problem.column) {
                 (Some(line), Some(column)) => format!(" at line {line}, column {column} of the SQL"),
                 _ => String::new(),
             };
-            writeln!(out, "{word} {}{place}: {}", problem.code, problem.message)?;
+            writeln!(out, "{word} {}{position}: {}", problem.code, problem.message)?;
             if let Some(hint) = &problem.hint {
                 writeln!(out, "  hint: {hint}")?;
             }
@@ -88,8 +87,8 @@ fn read_manifest(path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<Stre
         Ok(manifest) => Ok(Some(manifest.job)),
         Err(invalid) => {
             for problem in &invalid.problems {
-                let place = problem.place.map(|p| format!(" at line {}, column {}", p.line, p.column)).unwrap_or_default();
-                writeln!(out, "error{place}: {}", problem.message)?;
+                let position = problem.place.map(|p| format!(" at line {}, column {}", p.line, p.column)).unwrap_or_default();
+                writeln!(out, "error{position}: {}", problem.message)?;
                 if let Some(hint) = &problem.hint {
                     writeln!(out, "  hint: {hint}")?;
                 }
@@ -149,13 +148,16 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
     pods.logs(&name, &parameters).await.map_err(|error| explain_error(error, &format!("the log of the pod {name}")))
 }
 
-/// The manifest as the pod reads it: the fields that define a worker, which an older image also accepts.
+/// The manifest as the pod reads it: the job, without server-populated fields.
 fn manifest(job: &StreamingJob, namespace: &str) -> Value {
+    // Older images reject these fields, and no plan depends on them.
+    let mut spec = job.spec.clone();
+    (spec.pod_ttl_seconds_after_finished, spec.service_account, spec.monitoring) = (None, None, None);
     json!({
         "apiVersion": "tiderace.dev/v1alpha1",
         "kind": "StreamingJob",
         "metadata": {"name": job.name_any(), "namespace": namespace},
-        "spec": names::worker_spec(&job.spec),
+        "spec": spec,
     })
 }
 

@@ -428,11 +428,11 @@ pub fn problems_text(problems: &[tiderace_crds::admin::Problem]) -> String {
 }
 
 pub(super) fn problem_text(problem: &tiderace_crds::admin::Problem) -> String {
-    let place = match (problem.line, problem.column) {
+    let position = match (problem.line, problem.column) {
         (Some(line), Some(column)) => format!(" (line {line}, column {column})"),
         (Some(line), None) => format!(" (line {line})"),
         _ => String::new(),
     };
     let hint = problem.hint.as_deref().map(|hint| format!("; {hint}")).unwrap_or_default();
-    format!("{}{place}: {}{hint}", problem.code, problem.message)
+    format!("{}{position}: {}{hint}", problem.code, problem.message)
 }

@@ -178,8 +178,8 @@ impl Context {
         }
         let has_orphans = has_orphans || is_orphaned;
         foreign = both(foreign, foreign_secret);
-        let asked = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
-        let reported = combine(&asked.replies, count);
+        let queried = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
+        let reported = combine(&queried.replies, count);
         let unsent_rows = self.unsent_rows(job, &facts, reported.as_ref()).await;
         let check = match &target {
             Target::Revision(revision) if is_wanted && needs_check(status, revision, &image) => {
@@ -212,8 +212,8 @@ impl Context {
             set,
             pods: facts,
             check,
-            worker: asked.summary(reported.as_ref()),
-            replies: asked.replies,
+            worker: queried.summary(reported.as_ref()),
+            replies: queried.replies,
             unsent_rows,
             template_workers,
             definitions,
@@ -235,12 +235,12 @@ impl Context {
             revision,
             statements,
             statements_version,
-            worker: asked.targets.get(&0).cloned(),
+            worker: queried.targets.get(&0).cloned(),
             secrets,
             set_fields,
             claim_labels,
             relabels,
-            targets: asked.targets.into_values().collect(),
+            targets: queried.targets.into_values().collect(),
         })
     }
 

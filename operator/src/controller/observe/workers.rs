@@ -19,13 +19,13 @@ use crate::workers::client::Target;
 
 /// The running workers of a job, by ordinal.
 #[derive(Default)]
-pub(crate) struct Asked {
+pub(crate) struct Queried {
     /// How to call them, whether or not they answered.
     pub targets: BTreeMap<u32, Target>,
     pub replies: Replies,
 }
 
-impl Asked {
+impl Queried {
     /// The job's status, given the combination of the replies.
     pub fn summary(&self, combined: Option<&StatusReply>) -> Worker {
         match (combined, self.replies.values().find_map(|reply| reply.as_ref().err())) {
@@ -49,8 +49,8 @@ impl Context {
         pods: &[PodFacts],
         count: u32,
         ca: Option<&Contents>,
-    ) -> Asked {
-        let mut asked = Asked::default();
+    ) -> Queried {
+        let mut queried = Queried::default();
         let identity = ca.and_then(certificates::client_identity).map(|identity| Arc::new(identity.for_job(&job.uid)));
         for ordinal in 0..count {
             let own = pods.iter().filter(|pod| pod.is_running && names::ordinal(&job.name, &pod.name) == Some(ordinal));
@@ -58,16 +58,16 @@ impl Context {
                 continue;
             };
             let Some(identity) = identity.clone() else {
-                asked.replies.insert(ordinal, Err("the job's certificates are missing".to_owned()));
+                queried.replies.insert(ordinal, Err("the job's certificates are missing".to_owned()));
                 continue;
             };
             let server_name = names::server_name(&job.name, &job.namespace);
-            asked.targets.insert(ordinal, Target { address, server_name, identity, token: self.leadership.token() });
+            queried.targets.insert(ordinal, Target { address, server_name, identity, token: self.leadership.token() });
         }
-        let calls: Vec<_> = asked.targets.values().map(|target| self.worker_api().status(target)).collect();
+        let calls: Vec<_> = queried.targets.values().map(|target| self.worker_api().status(target)).collect();
         let replies = Permits::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
-        asked.replies.extend(asked.targets.keys().copied().zip(replies));
-        asked
+        queried.replies.extend(queried.targets.keys().copied().zip(replies));
+        queried
     }
 
     /// The unsent rows of stopping workers, by sink.

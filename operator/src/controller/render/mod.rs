@@ -399,12 +399,13 @@ mod tests {
     fn a_collector_is_told_to_the_worker() {
         let spec = spec(json!({"sql": {"inline": "SELECT 1"}}));
         let plain = plan(&spec).stateful_set(scale());
-        let told = TemplateInput { otlp_endpoint: Some("http://collector:4318/v1/traces"), ..plan(&spec) }.stateful_set(scale());
+        let traced =
+            TemplateInput { otlp_endpoint: Some("http://collector:4318/v1/traces"), ..plan(&spec) }.stateful_set(scale());
         let variables =
             |set: &Value| set.pointer("/spec/template/spec/containers/0/env").and_then(Value::as_array).unwrap().clone();
-        assert_eq!(variables(&told).len(), variables(&plain).len() + 2);
-        assert!(variables(&told).iter().any(|v| v["value"] == "http://collector:4318/v1/traces"));
-        assert!(variables(&told).iter().any(|v| v["value"] == "k8s.namespace.name=shop,tiderace.deploy_epoch=7"));
+        assert_eq!(variables(&traced).len(), variables(&plain).len() + 2);
+        assert!(variables(&traced).iter().any(|v| v["value"] == "http://collector:4318/v1/traces"));
+        assert!(variables(&traced).iter().any(|v| v["value"] == "k8s.namespace.name=shop,tiderace.deploy_epoch=7"));
     }
 
     fn scale() -> Scale<'static> {
