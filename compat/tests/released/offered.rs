@@ -1,5 +1,6 @@
 //! Everything that has a name: options, settings, functions, metrics, flags, routes, manifest fields and chart values. Each is a line of text,
 //! and every line that a release recorded must still be produced today.
+#![allow(deprecated, reason = "checks released names")]
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -86,7 +86,12 @@ impl TestedJob {
     /// A fresh plan for a case, whose lookup joins read `rows`.
     pub fn plan_for(&self, rows: &TableRows) -> Result<JobPlan, Diagnostics> {
         let rows = rows.clone();
+        let lookups: Vec<_> = self.inputs().filter(|input| input.is_lookup).map(|input| input.table.name.clone()).collect();
         let replace = move |table: &str, real: SourceRef| -> SourceRef {
+            // Without given rows, a lookup file is read as it is. Only existing local files have a size.
+            if !rows.contains_key(table) && lookups.iter().any(|name| name == table) && real.bytes_hint().is_some() {
+                return real;
+            }
             Arc::new(StandIn { real, given: rows.get(table).cloned().unwrap_or_default() })
         };
         planning::plan_with_sources(&self.file, &self.given, self.cores, replace)

@@ -215,8 +215,7 @@ impl Tester<'_> {
         }
         if !verdict.failures.is_empty() {
             let empty = job.inputs().filter(|input| input.is_lookup && !bound.tables.contains_key(&input.table.name));
-            let note =
-                |input: Input<'_>| format!("note: the lookup table `{}` is empty; add its rows under `given`", input.table.name);
+            let note = |input: Input<'_>| format!("note: the case gives no rows for the lookup table `{}`", input.table.name);
             verdict.failures.extend(empty.map(note));
         }
         let is_updated = self.arguments.update && !verdict.failures.is_empty() && !verdict.is_beyond_update;

@@ -470,12 +470,20 @@ fn a_lookup_file_takes_its_rows_from_the_case() {
     jobs.write("customers.csv", "id,name\n7,ada\n8,bo\n8,cy\n");
     jobs.write("job.test.yaml", &lookup_case("customers: {file: customers.csv}"));
     jobs.pass();
-    for (customers, message) in [("", "the lookup table `customers` is empty"), ("customers: [], customers: []", "cannot change")]
+    for (customers, message) in [("", "no rows for the lookup table `customers`"), ("customers: [], customers: []", "cannot change")]
     {
         jobs.write("job.test.yaml", &lookup_case(customers));
         let out = jobs.test(&[]);
         assert!(out.exit == 1 && format!("{}{}", out.rows, out.notes).contains(message), "{}{}", out.rows, out.notes);
     }
+}
+
+#[test]
+fn a_lookup_file_is_read_if_the_case_gives_no_rows() {
+    let options = "connector = 'filesystem', path = 'FOLDER/real.csv', format = 'csv'";
+    let jobs = Jobs::new(&lookup_job(options, LOOKUP), &lookup_case(""));
+    jobs.write("real.csv", "7,ada\n8,bo\n8,cy\n");
+    jobs.pass();
 }
 
 #[cfg(feature = "postgres")]
