@@ -73,7 +73,9 @@ impl Tls {
         let builder = builder.map_err(|e| unusable("TLS", e))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let config = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => {
-                let key = pem::<PrivateKeyDer<'static>>("sslkey", key)?.swap_remove(0);
+                // The JDBC driver wants its key file in DER.
+                let der = |error| std::fs::read(key).ok().and_then(|bytes| PrivateKeyDer::try_from(bytes).ok()).ok_or(error);
+                let key = pem::<PrivateKeyDer<'static>>("sslkey", key).map(|mut keys| keys.swap_remove(0)).or_else(der)?;
                 builder.with_client_auth_cert(pem("sslcert", certificate)?, key).map_err(|e| unusable("sslkey", e))?
             }
             (None, None) => builder.with_no_client_auth(),

@@ -206,7 +206,14 @@ impl Log {
             let indexes = settings.cells(table).enumerate().map(|(cell, wanted)| {
                 let declared = settings.read.get(cell).map(|at| &settings.declared_types[*at]);
                 match find(wanted) {
-                    Some(at) if keeps_values(wanted.kind, columns[at].1, declared) => Ok(at),
+                    Some(at) if keeps_values(wanted.kind, columns[at].1, declared) => {
+                        if wanted.kind != columns[at].1 && declared.is_some() {
+                            let message =
+                                "a column's type changed; if a USING clause also changed its values, take a new snapshot";
+                            tracing::warn!(table = table.full_name(), column = wanted.name, "{message}");
+                        }
+                        Ok(at)
+                    }
                     Some(_) => Err(changed(table, &format!("has a different type in column '{}'", wanted.name))),
                     None => Err(changed(table, &format!("no longer has or publishes column '{}'", wanted.name))),
                 }

@@ -287,3 +287,14 @@ pub fn check_timeline(stream: &mut Connection, read: &LogOffset, current: u32) -
         lsn_text(read.horizon())
     )))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_early_releases_of_15_and_16_omit_added_defaults() {
+        let versions = [140_010, 150_005, 150_006, 160_001, 160_002, 170_000];
+        assert_eq!(versions.map(omits_added_defaults), [false, true, false, true, false, false]);
+    }
+}

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use arrow::datatypes::{DataType, Field};
 use arrow::util::display::array_value_to_string;
+use serde_json::Value;
 use tiderace_engine::connect::{CoreInit, JobRun, Position, RunCheckpoints, SourceEvent, SourceRef};
 use tiderace_engine::ids::CoreId;
 
@@ -64,9 +65,10 @@ impl Replica {
 #[test]
 fn each_change_counts_once() {
     let server = Server::start();
-    // Neither column sorts in the byte order of its text.
+    // Neither column sorts in the byte order of its text, if the server was built with ICU.
     server.sql(
-        r#"CREATE TABLE t (name text COLLATE "und-x-icu", n int, v int, long text, PRIMARY KEY (name, n));
+        r#"DO $$ BEGIN CREATE COLLATION words FROM "und-x-icu"; EXCEPTION WHEN undefined_object THEN CREATE COLLATION words FROM "C"; END $$;
+        CREATE TABLE t (name text COLLATE words, n int, v int, long text, PRIMARY KEY (name, n));
         ALTER TABLE t REPLICA IDENTITY FULL; CREATE SEQUENCE s START 1000;
         CREATE FUNCTION a_name() RETURNS text LANGUAGE sql AS $$ SELECT (ARRAY['a', 'B', 'ä', 'c''\', 'D', 'e'])[1 + floor(random() * 6)] $$;
         SELECT setseed(0); INSERT INTO t SELECT a_name(), n, 0 FROM generate_series(1, 400) n"#,
@@ -104,6 +106,23 @@ fn each_change_counts_once() {
         replica.step();
     }
     replica.catch_up(&server, 1);
+
+    // A position as release 0.1 stored it.
+    let keep =
+        |value: &mut Value, names: &str| value.as_object_mut().unwrap().retain(|name, _| names.split(' ').any(|of| of == name));
+    keep(replica.position.get_mut(&1).unwrap(), "system lsn begun phase");
+    let table = &mut replica.position.get_mut(&2).unwrap()[0];
+    keep(table, "oid schema name is_partitioned columns key ranges");
+    for list in ["columns", "key"] {
+        table[list]
+            .as_array_mut()
+            .unwrap()
+            .iter_mut()
+            .for_each(|column| keep(column, "name kind cast is_generated key_place number"));
+    }
+    assert_eq!(table["key"][1]["key_place"], 2);
+    replica.position.remove(&3);
+    replica.catch_up(&server, 3);
 
     let before = replica.rows.len();
     server.sql("INSERT INTO t SELECT 'big', n, 0, repeat('x', 100000) FROM generate_series(1, 120) n");

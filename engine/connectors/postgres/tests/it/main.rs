@@ -5,6 +5,7 @@ mod commit;
 #[path = "../../../../tests/it/worker_connectors/group.rs"]
 mod group;
 mod hand_over;
+mod oracle;
 mod scenarios;
 mod server;
 mod workers;

@@ -106,8 +106,6 @@ fn run(name: &str) {
     let script = (read("common") + &read(name)).replace("\n ", " ");
     let mut names = BTreeMap::from([
         ("PORT".to_owned(), server.port.to_string()),
-        // Bound for no more than a moment, so connections to it are refused.
-        ("CLOSED_PORT".to_owned(), std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()),
         ("HOME".to_owned(), server.home.path().display().to_string()),
     ]);
     let (mut job, mut background) = (Job::default(), Vec::new());
