@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use measure::Figures;
-use tiderace_engine::plan::PlanOptions;
+use tiderace_engine::plan::Planner;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -136,7 +136,7 @@ fn run_one(args: &[String]) {
     let cores: usize = cores.parse().expect("a number of cores");
     let sql = script(query);
     let folder = measure::folder();
-    let mut options = PlanOptions { cores, ..PlanOptions::default() };
+    let mut options = Planner::new().cores(cores);
     for (name, value) in [
         ("TPS", "10000000"),
         ("EVENTS_NUM", events.as_str()),
@@ -148,12 +148,12 @@ fn run_one(args: &[String]) {
         ("NEXMARK_DIR", folder.path().to_str().expect("a path in UTF-8")),
         ("FLINK_HOME", ""),
     ] {
-        options.variables.insert(name.into(), value.into());
+        options = options.variable(name, value);
     }
     if rows == "full" {
-        options.config.insert("source.project".into(), "false".into());
+        options = options.setting("source.project", "false");
     }
-    measure::run(&sql, &options, &format!("nexmark_{query}"));
+    measure::run(&sql, &options, cores, &format!("nexmark_{query}"));
 }
 
 /// The query's script, with its sink configured to compute a digest.

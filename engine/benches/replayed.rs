@@ -22,7 +22,7 @@ use arrow::datatypes::Int64Type;
 use measure::{Figures, Missing};
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 #[global_allocator]
@@ -150,8 +150,8 @@ fn run_one(args: &[String]) {
         ("sink".to_owned(), format!("'connector' = 'blackhole', 'digest' = '{}'", sink == "digest")),
         ("folder".to_owned(), folder.path().display().to_string()),
     ];
-    let options = PlanOptions { cores, variables: variables.into(), ..PlanOptions::default() };
-    measure::run(&format!("{tables}\n{sql}"), &options, "sink");
+    let options = Planner::new().cores(cores).variables(variables.into());
+    measure::run(&format!("{tables}\n{sql}"), &options, cores, "sink");
 }
 
 /// The words of a section's first line, and its text.
@@ -167,16 +167,14 @@ fn recorded(tables: &str) -> Vec<RecordBatch> {
     let output = MemoryOutput::new(1 << 20);
     let _registration = output.register("recorded").expect("a free name");
     let (columns, _) = tables.split_once('(').and_then(|(_, rest)| rest.split_once(",\n  ts AS")).expect("the events' table");
-    let job = plan(
-        &format!(
+    let job = Planner::new()
+        .plan(&format!(
             "CREATE TABLE file ({columns}) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json');
              CREATE TABLE recorded ({columns}) WITH ('connector' = 'memory', 'name' = 'recorded');
              INSERT INTO recorded SELECT * FROM file;",
             file.display()
-        ),
-        &PlanOptions::default(),
-    )
-    .unwrap_or_else(|errors| panic!("{errors}"));
+        ))
+        .unwrap_or_else(|errors| panic!("{errors}"));
     Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().expect("the recorded events");
     let batches: Vec<RecordBatch> = output.take().into_iter().map(|part| part.changes.rows).collect();
     let all = concat_batches(&batches[0].schema(), &batches).expect("batches of one schema");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tiderace_engine::connect::blackhole;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 /// The bound on state: joins keep every bid.
@@ -73,14 +73,14 @@ pub fn folder() -> TempDir {
 }
 
 /// Runs a job that writes to the table `sink`, and prints how it went.
-pub fn run(sql: &str, options: &PlanOptions, sink: &str) {
-    println!("{}", serde_json::to_string(&measured(sql, options, sink)).expect("numbers and texts"));
+pub fn run(sql: &str, options: &Planner, cores: usize, sink: &str) {
+    println!("{}", serde_json::to_string(&measured(sql, options, cores, sink)).expect("numbers and texts"));
 }
 
-fn measured(sql: &str, options: &PlanOptions, sink: &str) -> Result<Figures, Missing> {
-    let graph = plan(sql, options).map_err(|errors| Missing::Refused(errors.to_string()))?.graph;
+fn measured(sql: &str, options: &Planner, cores: usize, sink: &str) -> Result<Figures, Missing> {
+    let graph = options.plan(sql).map_err(|errors| Missing::Refused(errors.to_string()))?.graph;
     let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
-    let job = Job::start(graph, JobOptions { cores: options.cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
+    let job = Job::start(graph, JobOptions { cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
     let mut state_bytes = 0;
     let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
     let mut looked = start;

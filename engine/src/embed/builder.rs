@@ -17,7 +17,7 @@ use super::pipeline::{Pipeline, on_own_thread};
 use super::tables::Tables;
 use crate::connect::{Connectors, Secrets};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
-use crate::plan::{Edition, JobPlan, PlanOptions, definition_with, plan_for};
+use crate::plan::{JobPlan, Planner};
 use crate::runtime::graph::Role;
 use crate::runtime::{CheckpointOptions, JobOptions};
 
@@ -192,16 +192,20 @@ impl PipelineBuilder {
         let secrets = Secrets::new(self.secrets.clone());
         let life = Arc::new(Life::new(secrets.clone()));
         let tables = Arc::new(Tables::new(life, self.changelogs.clone(), self.input_bytes, self.output_bytes));
-        let options = PlanOptions {
-            variables: self.variables.clone(),
-            secrets,
-            config: self.settings.clone(),
-            cores: self.cores,
-            collect_results: false,
-        };
-        let plan = plan_for(Some(&*tables), &self.connectors, Edition::default(), &sql, &options)
-            .map_err(|e| shift_to_user_sql(e, made.len()))?;
-        let checkpoints = self.checkpoint_options(&plan, &sql);
+        let planner = Planner::new()
+            .variables(self.variables.clone())
+            .secrets(secrets)
+            .config(self.settings.clone())
+            .cores(self.cores)
+            .connectors(self.connectors.clone())
+            .program(tables.clone());
+        let mut plan = planner.plan(&sql).map_err(|e| shift_to_user_sql(e, made.len()))?;
+        if let Some(options) = self.checkpoint_options(&plan) {
+            let has =
+                |definition: &str| CheckpointOptions { definition: definition.to_owned(), ..options.clone() }.is_of_definition();
+            plan = planner.resume(&sql, &plan, has).map_err(|e| shift_to_user_sql(e, made.len()))?.unwrap_or(plan);
+        }
+        let checkpoints = self.checkpoint_options(&plan);
         let options = self.job_options(&plan, checkpoints);
         for node in &plan.graph.nodes {
             if let (Role::Source(spec), Ok(feed)) = (&node.role, tables.feed(&node.name)) {
@@ -220,13 +224,13 @@ impl PipelineBuilder {
         Ok(pipeline)
     }
 
-    fn checkpoint_options(&self, plan: &JobPlan, sql: &str) -> Option<CheckpointOptions> {
+    fn checkpoint_options(&self, plan: &JobPlan) -> Option<CheckpointOptions> {
         let directory = self.checkpoint_directory.clone().or_else(|| plan.settings.checkpoint_directory.clone())?;
         let interval = self.checkpoint_interval.unwrap_or(plan.settings.checkpoint_interval);
         Some(CheckpointOptions {
             directory,
             interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1),
-            definition: definition_with(&self.connectors, Edition::default(), sql, &self.variables, &self.settings),
+            definition: plan.definition().to_owned(),
             reopens_finished: true,
         })
     }

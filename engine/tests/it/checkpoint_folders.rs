@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{CheckpointOptions, Found, Job, JobOptions, JobReport, REVISIONS_KEPT, find_checkpoint};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl Revisions {
     }
 
     pub fn start(&self, sql: &str, cores: usize) -> Job {
-        let planned = plan(sql, &PlanOptions { cores, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{e}"));
+        let planned = Planner::new().cores(cores).plan(sql).unwrap_or_else(|e| panic!("{e}"));
         let checkpoints = Some(self.options(sql, cores));
         Job::start(planned.graph, JobOptions { cores, checkpoints, pin: false, interval_ms: 5, ..JobOptions::default() })
     }

@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, TimestampMicrosec
 use arrow::datatypes::Int64Type;
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::MemoryInput;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 fn read(file: &str) -> String {
@@ -29,8 +29,8 @@ fn values(name: &str, zone: &str, at: &[i64], exprs: &[String]) -> Vec<Vec<i64>>
          CREATE TABLE t (id BIGINT, at TIMESTAMP_LTZ(6)) WITH ('connector' = 'memory', 'name' = '{name}');
          SELECT id{columns} FROM t;"
     );
-    let options = PlanOptions { collect_results: true, ..PlanOptions::default() };
-    let job = plan(&sql, &options).unwrap_or_else(|e| panic!("{zone}: {e}"));
+    let options = Planner::new().collect_results(true);
+    let job = options.plan(&sql).unwrap_or_else(|e| panic!("{zone}: {e}"));
     Job::start(job.graph, JobOptions { pin: false, ..JobOptions::default() }).wait().unwrap();
     let found = job.results[0].rows().unwrap().rows;
     let mut out = vec![Vec::new(); at.len()];

@@ -20,7 +20,7 @@ use tiderace_engine::connect::memory::{MemoryInput, Registration};
 use tiderace_engine::connect::parse_duration;
 use tiderace_engine::error::Code;
 use tiderace_engine::ids::CoreId;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::env::{EnvFactory, VirtualEnv};
 use tiderace_engine::runtime::graph::Graph;
 use tiderace_engine::runtime::{Job, JobOptions, JobReport, Worker};
@@ -360,11 +360,11 @@ fn run_graph(
         text.push('\n');
     }
     text.push_str(sql);
-    let mut options = PlanOptions { cores, collect_results: true, ..PlanOptions::default() };
+    let mut options = Planner::new().cores(cores).collect_results(true);
     // Cover both aggregation strategies, whatever the planner would choose.
     let phases = if seed.is_multiple_of(2) { "two" } else { "auto" };
-    options.config.insert("engine.aggregate-phases".into(), phases.into());
-    let job = plan(&text, &options).map_err(|e| e.to_string())?;
+    options = options.setting("engine.aggregate-phases", phases);
+    let job = options.plan(&text).map_err(|e| e.to_string())?;
     let [result] = job.results.as_slice() else { return Err(format!("{} results", job.results.len())) };
     let result = result.clone();
     let env: EnvFactory = Arc::new(move |core: CoreId| Box::new(VirtualEnv::new(0, 120_000, seed, core)) as _);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tiderace_engine::plan::{ExplainFormat, PlanOptions, plan};
+use tiderace_engine::plan::{ExplainFormat, Planner};
 
 const TABLES: &str = "
 CREATE TABLE orders (id BIGINT, region STRING, amount DECIMAL(10, 2), tags ARRAY<STRING>, address ROW<city STRING, zip INT>, at TIMESTAMP(3),
@@ -88,8 +88,8 @@ const QUERIES: &[(&str, usize, &str)] = &[
 ];
 
 fn explained(sql: &str, cores: usize, variables: BTreeMap<String, String>, format: ExplainFormat) -> String {
-    let options = PlanOptions { cores, variables, ..PlanOptions::default() };
-    plan(sql, &options).unwrap_or_else(|e| panic!("{e}\n{sql}")).explain(format)
+    let options = Planner::new().cores(cores).variables(variables);
+    options.plan(sql).unwrap_or_else(|e| panic!("{e}\n{sql}")).explain(format)
 }
 
 /// No planner internals may appear: neither its names nor Arrow's or DataFusion's types.

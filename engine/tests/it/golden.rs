@@ -8,7 +8,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use flate2::read::MultiGzDecoder;
 use tiderace_engine::connect::blackhole::{self, Total};
 use tiderace_engine::connect::memory::MemoryOutput;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 fn folder() -> PathBuf {
@@ -76,7 +76,7 @@ pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
         std::fs::write(side.path().join("side_input.txt"), rows).unwrap();
     }
     let text = tables() + &sql.replace("${NEXMARK_DIR}", side.path().to_str().unwrap());
-    let job = plan(&text, &PlanOptions { cores, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{query}: {e}"));
+    let job = Planner::new().cores(cores).plan(&text).unwrap_or_else(|e| panic!("{query}: {e}"));
     Job::start(job.graph, JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() })
         .wait()
         .unwrap_or_else(|e| panic!("{query}: {e}"));
@@ -121,7 +121,7 @@ fn generated(query: &str, cores: usize, project: bool) -> Total {
     let text = text
         .replace(&format!("nexmark_{query}"), &table)
         .replace("'connector' = 'blackhole'", "'connector' = 'blackhole', 'digest' = 'true'");
-    let mut options = PlanOptions { cores, ..PlanOptions::default() };
+    let mut options = Planner::new().cores(cores);
     for (name, value) in [
         ("TPS", "100000"),
         ("EVENTS_NUM", "20000"),
@@ -130,10 +130,10 @@ fn generated(query: &str, cores: usize, project: bool) -> Total {
         ("BID_PROPORTION", "46"),
         ("NEXMARK_TABLE", "datagen"),
     ] {
-        options.variables.insert(name.into(), value.into());
+        options = options.variable(name, value);
     }
-    options.config.insert("source.project".into(), project.to_string());
-    let job = plan(&text, &options).unwrap_or_else(|e| panic!("{query}: {e}"));
+    options = options.setting("source.project", project.to_string());
+    let job = options.plan(&text).unwrap_or_else(|e| panic!("{query}: {e}"));
     Job::start(job.graph.clone(), JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() })
         .wait()
         .unwrap_or_else(|e| panic!("{query}: {e}"));

@@ -12,6 +12,6 @@ fn what_is_found_is_a_statement_that_a_job_takes() {
     let table = find(path.to_str().unwrap(), &Given::default()).unwrap();
     let script =
         format!("{} SELECT \"Order ID\", Datum, Betrag, \"when\" FROM {};", table.script(&table.name()), quoted(&table.name()));
-    let plan = tiderace_engine::plan::plan(&script, &Default::default()).unwrap_or_else(|errors| panic!("{errors}\n{script}"));
+    let plan = tiderace_engine::plan::Planner::new().plan(&script).unwrap_or_else(|errors| panic!("{errors}\n{script}"));
     assert!(!plan.graph.nodes.is_empty());
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 
 use crate::data::{Rng, Table, cut, run};
 use crate::slt::batch_rows;
@@ -82,7 +82,7 @@ const KINDS: &[Kind] = &[
 
 fn time(sql: &str) -> Duration {
     let start = Instant::now();
-    plan(sql, &PlanOptions::default()).unwrap_or_else(|errors| panic!("{errors}"));
+    Planner::new().plan(sql).unwrap_or_else(|errors| panic!("{errors}"));
     start.elapsed()
 }
 
@@ -102,7 +102,7 @@ fn planning_takes_time_by_the_length_of_the_text() {
 #[test]
 fn views_that_double_with_each_level_are_refused_at_once() {
     let start = Instant::now();
-    let errors = plan(&views(60, "SELECT * FROM {} UNION ALL SELECT * FROM {}"), &PlanOptions::default()).unwrap_err();
+    let errors = Planner::new().plan(&views(60, "SELECT * FROM {} UNION ALL SELECT * FROM {}")).unwrap_err();
     assert_eq!(errors.0[0].code, Code::QueryTooLarge, "{errors}");
     assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
 }

@@ -7,7 +7,7 @@ use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::RowKind;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
 use tiderace_engine::ids::CoreId;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::env::{EnvFactory, VirtualEnv};
 use tiderace_engine::runtime::{Job, JobOptions, JobReport};
 
@@ -37,7 +37,7 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
          CREATE TABLE late (k BIGINT, ts TIMESTAMP(3), watermark TIMESTAMP(3)) WITH ('connector' = 'memory', 'name' = '{test}-late');
          {insert}"
     );
-    let job = plan(&sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}"));
+    let job = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{e}"));
     let env: EnvFactory = Arc::new(|core: CoreId| Box::new(VirtualEnv::new(0, 2 * SECOND, 5, core)) as _);
     let report = Job::start(
         job.graph,
@@ -166,6 +166,6 @@ fn an_option_of_the_late_sink_that_does_not_exist_is_refused() {
                CREATE TABLE late (k BIGINT) WITH ('connector' = 'blackhole', 'digset' = 'true');
                INSERT INTO out SELECT window_start, count(*) FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end
                  LATE DATA TO late;";
-    let errors = plan(sql, &PlanOptions::default()).unwrap_err();
+    let errors = Planner::new().plan(sql).unwrap_err();
     assert_eq!(errors.0.iter().map(|e| e.code.to_string()).collect::<Vec<_>>(), ["TR-3002"], "{errors}");
 }

@@ -20,6 +20,7 @@ mod memory;
 mod names;
 mod numbers;
 mod partitioned_bids;
+mod plan_versions;
 mod postgresql;
 mod random;
 mod ranks;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, TimestampMicrosecondArray};
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 #[test]
@@ -20,7 +20,7 @@ fn the_memory_of_a_window_that_is_through_is_given_back() {
     let sql = "CREATE TABLE t (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'memory', 'name' = 'given-back-in');
         CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'memory', 'name' = 'given-back-out');
         INSERT INTO o SELECT k, count(*) FROM TUMBLE(t, ts, INTERVAL '1' MINUTE) GROUP BY k, window_start, window_end;";
-    let job = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}"));
+    let job = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}"));
     let report = Job::start(job.graph, JobOptions { pin: false, ..JobOptions::default() }).wait().unwrap();
     drop(names);
     let rows: u64 = report.progress.nodes.iter().map(|node| node.rows_out).max().unwrap();

@@ -1,6 +1,6 @@
 //! Columns of equal name get numbers, by one rule in every form of SELECT.
 
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 
 const TABLES: &str = "
 CREATE TABLE t (id INT, k STRING, ts TIMESTAMP(3), r ROW<id INT, x INT>, WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');
@@ -10,8 +10,8 @@ CREATE VIEW minutes AS SELECT window_start, window_end, window_time, k, count(*)
 
 /// The columns of a query's result.
 fn columns(sql: &str) -> String {
-    let options = PlanOptions { collect_results: true, ..PlanOptions::default() };
-    let plan = plan(&format!("{TABLES}{sql};"), &options).unwrap_or_else(|errors| panic!("{sql}: {errors}"));
+    let options = Planner::new().collect_results(true);
+    let plan = options.plan(&format!("{TABLES}{sql};")).unwrap_or_else(|errors| panic!("{sql}: {errors}"));
     plan.results[0].schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(" ")
 }
 

@@ -8,7 +8,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::MemoryInput;
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{Edition, PlanOptions, ViewQuery, plan, plan_in};
+use tiderace_engine::plan::{Edition, Planner, ViewQuery};
 use tiderace_engine::runtime::{Job, JobOptions};
 use tiderace_engine::sql::types::sql_name;
 use tiderace_engine::time::Zone;
@@ -52,8 +52,7 @@ fn both(name: &str, exprs: &[&str]) -> (Vec<(String, String)>, Vec<(String, Stri
          CREATE MATERIALIZED VIEW v AS SELECT * FROM t;
          SELECT {list} FROM t;"
     );
-    let job = plan(&sql, &PlanOptions { cores: 1, collect_results: true, ..PlanOptions::default() })
-        .unwrap_or_else(|e| panic!("{sql}\n{e}"));
+    let job = Planner::new().cores(1).collect_results(true).plan(&sql).unwrap_or_else(|e| panic!("{sql}\n{e}"));
     Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap_or_else(|e| panic!("{e}"));
     let query = ViewQuery::plan(&job.views, Zone::UTC, &format!("SELECT {list} FROM v")).unwrap_or_else(|e| panic!("{e}"));
     let asked = query.run(Duration::from_secs(10)).unwrap_or_else(|e| panic!("{e}"));
@@ -182,8 +181,7 @@ fn unions_and_values_have_one_type_for_a_column() {
         let sql = format!(
             "CREATE TABLE t (i INT, n BIGINT, d DECIMAL(10, 2), r REAL, x DOUBLE, s STRING) WITH (connector = 'memory', 'name' = '{name}'); {sql};"
         );
-        let job = plan(&sql, &PlanOptions { cores: 1, collect_results: true, ..PlanOptions::default() })
-            .unwrap_or_else(|e| panic!("{sql}\n{e}"));
+        let job = Planner::new().cores(1).collect_results(true).plan(&sql).unwrap_or_else(|e| panic!("{sql}\n{e}"));
         Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap();
         let shown = &cells(&job.results[0].rows().unwrap().rows)[0].1;
         let same = shown == expected || shown.parse::<f64>().ok().is_some_and(|v| Some(v) == expected.parse::<f64>().ok());
@@ -203,7 +201,7 @@ fn numbers_without_a_type_are_refused() {
         ("1.0 / 0", Code::DivisionByZero),
         ("99999999999999999999999999999999999999 * 10.0", Code::Overflow),
     ] {
-        let errors = plan(&format!("SELECT {expr} AS y;"), &PlanOptions::default()).unwrap_err();
+        let errors = Planner::new().plan(&format!("SELECT {expr} AS y;")).unwrap_err();
         assert_eq!(errors.0[0].code, code, "{expr}: {errors}");
     }
 }
@@ -271,7 +269,7 @@ fn random_arithmetic_is_that_of_doubles() {
 fn the_first_edition_keeps_its_types() {
     let sql = "CREATE TABLE t (a DECIMAL(10, 2)) WITH (connector = 'datagen'); SELECT a / 3 AS y, a FROM t;";
     let kind = |edition| {
-        let job = plan_in(edition, sql, &PlanOptions { collect_results: true, ..PlanOptions::default() }).unwrap();
+        let job = Planner::new().collect_results(true).edition(edition).plan(sql).unwrap();
         sql_name(job.results[0].schema.field(0))
     };
     assert_eq!(kind(Edition::First), "DECIMAL(14, 6)");

@@ -10,7 +10,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int32Type;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tiderace_engine::batch::DeltaBatch;
-use tiderace_engine::plan::{PlanOptions, ViewQuery, plan};
+use tiderace_engine::plan::{Planner, ViewQuery};
 use tiderace_engine::runtime::{Job, JobOptions};
 use tiderace_engine::time::Zone;
 
@@ -70,8 +70,8 @@ fn expressions_have_the_values_of_postgresql() {
              SELECT id, {list} FROM t;",
             folder.join("rows.json").display()
         );
-        let options = PlanOptions { cores: 1, collect_results: true, ..PlanOptions::default() };
-        let job = plan(&sql, &options).unwrap_or_else(|e| panic!("{zone}: {e}"));
+        let options = Planner::new().cores(1).collect_results(true);
+        let job = options.plan(&sql).unwrap_or_else(|e| panic!("{zone}: {e}"));
         let done = Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait();
         done.unwrap_or_else(|e| panic!("{zone}: {e}"));
         let streamed = cells(&job.results[0].rows().unwrap().rows);
@@ -104,7 +104,7 @@ fn groups_have_the_rows_of_postgresql() {
             TABLE.replacen("TABLE t", "TABLE all_rows", 1),
             folder.join("rows.json").display()
         );
-        let job = match plan(&sql, &PlanOptions { cores: 1, collect_results: true, ..PlanOptions::default() }) {
+        let job = match Planner::new().cores(1).collect_results(true).plan(&sql) {
             Ok(job) => job,
             Err(e) => {
                 wrong.push(format!("{query}\n{e}"));

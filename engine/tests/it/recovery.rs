@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint};
 
 use crate::data::{Rng, cut, run_by};
@@ -80,7 +80,7 @@ pub fn sql(folder: &Path) -> String {
 }
 
 fn start(sql: &str, cores: usize, checkpoints: Option<CheckpointOptions>) -> Job {
-    let planned = plan(sql, &PlanOptions { cores, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{e}"));
+    let planned = Planner::new().cores(cores).plan(sql).unwrap_or_else(|e| panic!("{e}"));
     let options = JobOptions { cores, checkpoints, pin: false, interval_ms: 5, poll_rows: 256, ..JobOptions::default() };
     Job::start(planned.graph, options)
 }
@@ -368,7 +368,7 @@ fn a_job_that_was_stopped_goes_on_when_it_is_started_again() {
 fn what_cannot_go_on_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let sql = sql(folder.path());
-    let planned = plan(&sql, &PlanOptions::default()).unwrap();
+    let planned = Planner::new().plan(&sql).unwrap();
     let options = JobOptions {
         checkpoints: Some(checkpoints(folder.path(), &sql)),
         state_directory: Some(folder.path().join("state")),

@@ -1,7 +1,7 @@
 //! Common SQL mistakes: each statement is rejected with a specific code, a location, and a message free of planner jargon.
 
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 
 /// What the statements may refer to.
 const TABLES: &str = "
@@ -116,7 +116,7 @@ fn wrong_sql_is_refused_with_a_code_of_its_own_in_the_users_words() {
     assert!(statements.len() >= 150, "only {} statements", statements.len());
     let mut wrong = Vec::new();
     for (code, sql) in statements {
-        let Err(errors) = plan(&format!("{TABLES}{sql};"), &PlanOptions::default()) else {
+        let Err(errors) = Planner::new().plan(&format!("{TABLES}{sql};")) else {
             wrong.push(format!("{code} {sql}\n    it is planned"));
             continue;
         };

@@ -7,7 +7,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, TimestampMicrosecondArray}
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::MemoryFeed;
 use tiderace_engine::operators::Watermark;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::env::VirtualEnv;
 use tiderace_engine::runtime::{Job, JobOptions};
 
@@ -36,7 +36,7 @@ fn start(name: &str, query: &str) -> (Job, MemoryFeed, MemoryFeed) {
         table("a"),
         table("b"),
     );
-    let graph = plan(&sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
+    let graph = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{e}")).graph;
     let env = |core| Box::new(VirtualEnv::new(0, 200_000, 1, core)) as Box<_>;
     let options = JobOptions { start_us: Some(0), env: Some(Arc::new(env)), pin: false, ..JobOptions::default() };
     let job = Job::start(graph, options);

@@ -26,7 +26,7 @@ use std::path::Path;
 
 use datafusion::prelude::SessionContext;
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::JobOptions;
 
 use crate::data::{Rng, Table, cut, empty, net_rows, run_on_workers, run_with};
@@ -188,7 +188,7 @@ fn streams_end_with_the_rows_of_the_batch() {
                     let named: Vec<_> = file.tables.iter().map(|t| empty(t, &format!("refused-{}-{line}", file.name))).collect();
                     let ddl: Vec<&str> = named.iter().map(|(ddl, _)| ddl.as_str()).collect();
                     let text = format!("{}\n{sql}", ddl.join("\n"));
-                    match plan(&text, &PlanOptions::default()) {
+                    match Planner::new().plan(&text) {
                         Ok(_) => failures.push(format!("{}.slt:{line}: planned, but {code} was expected:\n{sql}", file.name)),
                         Err(errors) => {
                             let codes: Vec<String> = errors.0.iter().map(|e| e.code.to_string()).collect();

@@ -9,10 +9,10 @@ use arrow::datatypes::SchemaRef;
 use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, Ring, Sink, SinkWriter};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::{CoreId, Epoch};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::env::{Env, EnvFactory, SystemEnv, Wake};
 use tiderace_engine::runtime::graph::{Graph, Role};
-use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_engine::runtime::{Job, JobOptions, NodeKind};
 
 use crate::recovery::checkpoints;
 use crate::workers::{completed, contents, until};
@@ -110,7 +110,7 @@ impl Env for ProbedClock {
 
 /// Plans a job for one core whose sinks and clock belong to `probe`.
 fn probed(sql: &str, probe: &Arc<Probe>) -> (Graph, JobOptions) {
-    let mut graph = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
+    let mut graph = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}")).graph;
     let sink = Arc::new(Probed(probe.clone()));
     for node in &mut graph.nodes {
         if let Role::Sink(spec) = &mut node.role {
@@ -233,7 +233,7 @@ fn cores_are_pinned_only_if_they_have_their_cpus_to_themselves() {
     let cpus: usize = mask.chars().filter_map(|digit| digit.to_digit(16)).map(|digit| digit.count_ones() as usize).sum();
     for cores in [1, cpus.min(JobOptions::CORES_MAX)] {
         let sql = generator("g", "", 10, "'rows-per-second' = '0'") + "SELECT id FROM g WHERE id < 0";
-        let graph = plan(&sql, &PlanOptions { cores, ..PlanOptions::default() }).unwrap().graph;
+        let graph = Planner::new().cores(cores).plan(&sql).unwrap().graph;
         let report = Job::start(graph, JobOptions { cores, ..JobOptions::default() }).wait().unwrap();
         assert!(report.progress.cores.iter().all(|core| core.cpu.is_some() == (cores == cpus)), "{cores} cores on {cpus} CPUs");
     }
@@ -257,4 +257,24 @@ fn a_refused_start_touches_neither_sinks_nor_checkpoints() {
     let before = (probe.sink_calls.load(Ordering::SeqCst), contents(folder.path()));
     assert_eq!(start("/*+ BROADCAST(z) */").wait().unwrap_err().code, Code::CheckpointMismatch);
     assert!((probe.sink_calls.load(Ordering::SeqCst), contents(folder.path())) == before);
+}
+
+#[test]
+fn restored_state_counts_for_its_operator() {
+    let sql = generator("g", "", 1 << 40, "'rows-per-second' = '20000'")
+        + "CREATE TABLE o (id BIGINT, n BIGINT) WITH (connector = 'blackhole');
+           INSERT INTO o SELECT id, count(*) FROM g GROUP BY id;";
+    let folder = tempfile::tempdir().unwrap();
+    let state_bytes_after = |rows| {
+        let (graph, options) = probed(&sql, &Arc::default());
+        let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options });
+        until("rows are read", || job.progress().sources().all(|source| source.rows_out >= rows));
+        job.stop();
+        let progress = job.wait().unwrap().progress;
+        let operators = progress.nodes.iter().filter(|node| node.kind == NodeKind::Operator);
+        (operators.map(|node| node.state_bytes).sum::<u64>(), progress.cores[0].state_bytes)
+    };
+    state_bytes_after(20_000);
+    let (of_operators, of_core) = state_bytes_after(1);
+    assert!(of_operators > of_core / 2, "operators hold {of_operators} of {of_core} bytes");
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::protocol::{Links, Network, Receiver};
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, JobReport, Outcome, StopReason, Worker};
 
@@ -38,8 +38,8 @@ impl Cluster {
     }
 
     fn join(&self, worker: usize) -> Job {
-        let options = PlanOptions { cores: self.workers.len() * self.cores, ..PlanOptions::default() };
-        let planned = plan(&self.sql.replace("{worker}", &worker.to_string()), &options).unwrap_or_else(|e| panic!("{e}"));
+        let options = Planner::new().cores(self.workers.len() * self.cores);
+        let planned = options.plan(&self.sql.replace("{worker}", &worker.to_string())).unwrap_or_else(|e| panic!("{e}"));
         let checkpoints =
             Some(CheckpointOptions { directory: self.volume(worker), ..checkpoints(self.folder.path(), &self.sql) });
         let options =
@@ -386,6 +386,6 @@ fn a_connector_without_support_is_refused_by_name() {
         CREATE TABLE o (id BIGINT, day STRING) PARTITIONED BY (day)
           WITH (connector = 'filesystem', path = 'o', format = 'json', 'sink.partition-commit.policy.kind' = 'success-file');
         INSERT INTO o SELECT * FROM g;";
-    let refused = plan(sql, &PlanOptions::default()).unwrap().graph.check_workers().unwrap_err();
+    let refused = Planner::new().plan(sql).unwrap().graph.check_workers().unwrap_err();
     assert!(refused.code == Code::NeedsOneWorker && refused.message.contains("sink `o`"), "{refused}");
 }

@@ -9,6 +9,7 @@ mod error_codes;
 mod full_disk;
 mod job_tests;
 mod layouts;
+mod plan_versions;
 mod queries;
 mod reporting;
 mod serve;

@@ -10,7 +10,7 @@ use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::error::{Code, Result};
 use tiderace_engine::ids::{CoreId, Epoch};
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, Progress, RowAccounts, SLICE_ROWS, Watermark};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_storage::{Shard, ShardOptions};
 
@@ -40,7 +40,7 @@ impl Steps {
                  WITH ('connector' = 'filesystem', 'path' = '.', 'format' = '{format}');"
             )
         });
-        let graph = plan(&(tables.concat() + sql), &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
+        let graph = Planner::new().plan(&(tables.concat() + sql)).unwrap_or_else(|e| panic!("{e}")).graph;
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         let operators = graph.nodes.iter().map(|node| {
             let Role::Operator(make) = &node.role else { return None };

@@ -2,7 +2,7 @@
 
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 /// The first column of a query over the numbers from 1 to `count`.
@@ -11,7 +11,7 @@ fn shown(count: usize, query: &str) -> Vec<i64> {
         "CREATE TABLE t (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000',
            'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '{count}'); {query}"
     );
-    let job = plan(&sql, &PlanOptions { cores: 3, collect_results: true, ..PlanOptions::default() }).unwrap();
+    let job = Planner::new().cores(3).collect_results(true).plan(&sql).unwrap();
     Job::start(job.graph.clone(), JobOptions { cores: 3, pin: false, interval_ms: 5, ..JobOptions::default() }).wait().unwrap();
     let rows = job.results[0].ordered_rows().unwrap().unwrap();
     let values = rows.rows.column(0).as_primitive::<Int64Type>().values().iter();
@@ -40,7 +40,7 @@ fn input_that_never_ends_may_have_an_order_that_needs_no_sort() {
         "CREATE MATERIALIZED VIEW v AS SELECT n FROM t GROUP BY n ORDER BY count(*)",
     ] {
         let sql = format!("CREATE TABLE t (n BIGINT) WITH ('connector' = 'datagen'); {query}");
-        let job = plan(&sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{query}: {e}"));
+        let job = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{query}: {e}"));
         assert!(job.graph.nodes.iter().all(|node| !node.name.contains("Sort")), "{query}");
     }
 }

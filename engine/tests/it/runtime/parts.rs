@@ -11,7 +11,7 @@ use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, Ring, Sink, Sin
 use tiderace_engine::error::Result;
 use tiderace_engine::ids::Epoch;
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::{Job, JobOptions};
 
@@ -50,7 +50,7 @@ impl SinkWriter for Largest {
 
 /// The graph of `sql`, with its only sink replaced by `sink`.
 fn with_sink(sql: &str, sink: &Largest) -> Graph {
-    let mut graph = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
+    let mut graph = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}")).graph;
     for node in &mut graph.nodes {
         if let Role::Sink(spec) = &mut node.role {
             spec.sink = Arc::new(sink.clone());

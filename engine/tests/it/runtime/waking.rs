@@ -13,7 +13,7 @@ use tiderace_engine::connect::memory::MemoryInput;
 use tiderace_engine::connect::{CoreInit, Ring, Source, SourceEvent, SourcePoll, SourceReader, SourceRef};
 use tiderace_engine::error::Result;
 use tiderace_engine::ids::{CoreId, Epoch};
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::CheckpointOptions;
 use tiderace_engine::runtime::env::{Env, SystemEnv, Wake};
 use tiderace_engine::runtime::graph::Role;
@@ -57,7 +57,7 @@ fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
     let sql = "CREATE TABLE t (k BIGINT) WITH ('connector' = 'memory', 'name' = 'woken-in');
         CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO o SELECT k, count(*) FROM t GROUP BY k;";
-    let planned = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}"));
+    let planned = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}"));
     let folder = tempfile::tempdir().unwrap();
     let overslept: Arc<AtomicUsize> = Arc::default();
     let (machine, counts) = (SystemEnv::new(0), overslept.clone());
@@ -127,7 +127,7 @@ fn a_job_is_open_when_each_source_has_answered() {
     let sql = "CREATE TABLE t (k BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
         CREATE TABLE o (k BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO o SELECT k FROM t;";
-    let mut graph = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
+    let mut graph = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}")).graph;
     let is_let: Arc<AtomicBool> = Arc::default();
     for node in &mut graph.nodes {
         if let Role::Source(spec) = &mut node.role {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::util::display::array_value_to_string;
-use tiderace_engine::plan::{JobPlan, PlanOptions, plan};
+use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::JobOptions;
 
 use crate::time_joins::until;
@@ -36,7 +36,7 @@ fn pairs(rows: impl IntoIterator<Item = (i64, i64)>) -> RecordBatch {
 }
 
 fn planned(sql: &str, cores: usize) -> JobPlan {
-    plan(sql, &PlanOptions { cores, collect_results: true, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{sql}: {e}"))
+    Planner::new().cores(cores).collect_results(true).plan(sql).unwrap_or_else(|e| panic!("{sql}: {e}"))
 }
 
 fn on(cores: usize) -> JobOptions {

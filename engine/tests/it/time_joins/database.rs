@@ -11,7 +11,7 @@ use tiderace_engine::connect::{
     Connector, ConnectorSpec, Connectors, CoreInit, OptionSpec, OptionType, Ring, Source, SourceReader,
 };
 use tiderace_engine::error::{Code, Diagnostic, Result};
-use tiderace_engine::plan::{Edition, JobPlan, PlanOptions, plan_with};
+use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::JobOptions;
 
 use super::{Net, Row, batch, counted, give, play, tables};
@@ -88,8 +88,11 @@ impl LookupClient for Database {
 }
 
 fn planned(connector: Connector, sql: &str) -> JobPlan {
-    let options = PlanOptions { collect_results: true, ..PlanOptions::default() };
-    plan_with(&Connectors::default().with_connector(connector), Edition::default(), &(tables() + sql), &options)
+    let options = Planner::new().collect_results(true);
+    options
+        .clone()
+        .connectors(Connectors::default().with_connector(connector))
+        .plan(&(tables() + sql))
         .unwrap_or_else(|e| panic!("{e}"))
 }
 

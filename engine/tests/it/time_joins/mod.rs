@@ -13,7 +13,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringViewArray, Timestamp
 use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::connect::memory::{GivenRows, Timeline};
 use tiderace_engine::error::Result;
-use tiderace_engine::plan::{JobPlan, PlanOptions, plan};
+use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::{Job, JobOptions, JobReport};
 
@@ -68,7 +68,7 @@ fn tables() -> String {
 }
 
 fn planned(sql: &str, cores: usize) -> JobPlan {
-    plan(sql, &PlanOptions { cores, collect_results: true, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{sql}\n{e}"))
+    Planner::new().cores(cores).collect_results(true).plan(sql).unwrap_or_else(|e| panic!("{sql}\n{e}"))
 }
 
 /// An epoch with rows of a table.

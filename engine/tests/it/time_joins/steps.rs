@@ -107,13 +107,14 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
         }
     }
     for (from, time) in [("u", "a.ts"), ("u", "PROCTIME()"), ("c", "a.ts"), (latest, "a.ts")] {
-        let result = super::plan(&sql(from, "id <> 2 OR ts > now()", time), &super::PlanOptions::default());
+        let result = super::Planner::new().plan(&sql(from, "id <> 2 OR ts > now()", time));
         assert!(result.is_err_and(|error| error.to_string().contains("filtered by the current time")), "{from}, {time}");
     }
 }
 
 #[test]
-fn bounds_are_derived_only_for_refused_statements_and_their_inputs() {
+fn bounds_are_always_derived_but_in_version_1_only_for_refused_statements_and_their_inputs() {
+    const FIRST: &str = "SET 'plan.version' = '1';";
     let join = "SELECT a.id, b.id AS other FROM TUMBLE(a, ts, INTERVAL '1' SECOND) a JOIN TUMBLE(b, ts, INTERVAL '1' SECOND) b
                 ON a.window_start = b.window_start";
     // Row 4 comes after its window has closed.
@@ -121,13 +122,15 @@ fn bounds_are_derived_only_for_refused_statements_and_their_inputs() {
     let closed = format!("{join} EMIT ON WINDOW CLOSE");
     let other = format!("CREATE MATERIALIZED VIEW z AS {closed}");
     for sql in [format!("{other}; {join}"), format!("{join}; {other}")] {
-        assert_eq!(so_far(&sql, steps), counted(["1|4", "2|3"]), "{sql}");
+        assert_eq!(so_far(&format!("{FIRST}{sql}"), steps), counted(["1|4", "2|3"]), "{sql}");
+        assert_eq!(so_far(&sql, steps), counted(["2|3"]), "{sql}");
     }
-    assert_eq!(so_far(&format!("CREATE MATERIALIZED VIEW z AS {join}; {closed}"), steps), counted(["2|3"]));
+    assert_eq!(so_far(&format!("{FIRST}CREATE MATERIALIZED VIEW z AS {join}; {closed}"), steps), counted(["2|3"]));
     let chained = "CREATE STREAM x AS SELECT a.ts FROM a JOIN b ON extract(epoch FROM b.ts - a.ts) BETWEEN 0 AND 1;
                    CREATE STREAM y AS SELECT * FROM x;
                    SELECT count(*) FROM y GROUP BY TUMBLE(ts, INTERVAL '1' SECOND)";
     planned(&(tables() + chained), 1);
+    planned(&(tables() + FIRST + chained), 1);
 }
 
 #[test]

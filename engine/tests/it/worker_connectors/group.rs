@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_engine::connect::{Connectors, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::plan::{Edition, PlanOptions, plan_with};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, Worker};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -32,9 +32,9 @@ impl Group {
     pub fn start(&self, sql: &str) -> Run {
         let mut sources = Vec::new();
         let start = |(index, worker): (usize, &Worker)| {
-            let options = PlanOptions { cores: self.cores * self.workers.len(), ..PlanOptions::default() };
+            let options = Planner::new().cores(self.cores * self.workers.len());
             let sql = sql.replace("{worker}", &index.to_string());
-            let graph = plan_with(&self.connectors, Edition::default(), &sql, &options).unwrap().graph;
+            let graph = options.clone().connectors(self.connectors.clone()).plan(&sql).unwrap().graph;
             graph.check_workers().unwrap();
             sources.extend(graph.sources().map(|(_, source)| source.clone()));
             let checkpoints = self.directory.as_ref().map(|directory| CheckpointOptions {

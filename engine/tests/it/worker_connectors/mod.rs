@@ -8,7 +8,7 @@ use std::path::Path;
 use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Connectors;
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::plan::Planner;
 
 use group::Group;
 
@@ -162,7 +162,7 @@ fn a_watched_folder_is_copied_once_across_aborts() {
 fn only_success_files_are_refused() {
     let check = |options: &str| {
         let sql = format!("{COUNTER} CREATE TABLE o (n BIGINT, r INT) {options}; INSERT INTO o SELECT n, r FROM g;");
-        plan(&sql, &PlanOptions { cores: 2, ..PlanOptions::default() }).unwrap().graph.check_workers().map_err(|error| error.code)
+        Planner::new().cores(2).plan(&sql).unwrap().graph.check_workers().map_err(|error| error.code)
     };
     let files = "PARTITIONED BY (r) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'csv'";
     assert_eq!(check(&format!("{files})")), Ok(()));
