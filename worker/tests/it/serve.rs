@@ -272,6 +272,30 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
 }
 
 #[test]
+fn a_pod_resumes_with_the_plan_version_of_its_checkpoint_and_keeps_its_plan_hash() {
+    let sql = "SET 'checkpoint.directory' = 'checkpoints';
+        CREATE TABLE a (k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH (connector = 'datagen', 'rows-per-second' = '10');
+        CREATE TABLE o (k INT) WITH (connector = 'blackhole');
+        INSERT INTO o SELECT x.k FROM TUMBLE(a, ts, INTERVAL '1' MINUTE) x
+        JOIN TUMBLE(a, ts, INTERVAL '1' MINUTE) y ON x.k = y.k AND x.window_start = y.window_start;";
+    let pod = Pod::new(&format!("SET 'plan.version' = '1'; {sql}"), &[]);
+    let run = |epoch| {
+        let mut process = pod.start(epoch, &[]);
+        let plan_hash = process.until("message", "planned")["plan_hash"].as_str().unwrap().to_owned();
+        process.until("state", "Running");
+        process.signal();
+        let (exit, log) = process.end();
+        assert_eq!(exit, 0, "{log:#?}");
+        (plan_hash, log.iter().any(|line| line["withheld_rule"].as_str().is_some_and(|rule| rule.contains("implied-bounds"))))
+    };
+    let (plan_hash, _) = run(1);
+    std::fs::write(pod.path("job/job.sql"), sql).unwrap();
+    assert_eq!(run(2), (plan_hash, true));
+    let folders = std::fs::read_dir(pod.path("work/checkpoints")).unwrap().map(|entry| entry.unwrap().path());
+    assert_eq!(folders.filter(|folder| folder.join("job.json").is_file()).count(), 1, "both runs use one revision");
+}
+
+#[test]
 fn a_finished_job_is_not_run_again_in_its_deploy_epoch() {
     let pod = Pod::new(&bounded(50), &[]);
     let mut first = pod.start(7, &[]);
