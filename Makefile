@@ -15,7 +15,7 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust check-arm64 test-package e2e e2e-core
+.PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust test-postgres-versions check-arm64 test-package e2e e2e-core
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
@@ -43,7 +43,7 @@ test: ## Run what CI runs: format, lints, rustdoc, all Rust tests, the core Kube
 	+@.ci/steps --early build-cluster $(BUILD_STEPS) test-rust e2e-core
 
 test-all: ## Also run all Kubernetes scenarios, longer kill loops, mutation tests, the arm64 check, the package and cargo install
-	+@TIDERACE_KILL_ROUNDS=60 .ci/steps --early build-cluster $(BUILD_STEPS) test-rust e2e mutants check-arm64 test-package try-install
+	+@TIDERACE_KILL_ROUNDS=60 .ci/steps --early build-cluster $(BUILD_STEPS) test-rust test-postgres-versions e2e mutants check-arm64 test-package try-install
 
 test-crate: ## Run one crate's unit and integration tests (CRATE=planner, optionally TEST=filter)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
@@ -66,6 +66,10 @@ build-cluster:
 
 test-rust:
 	.ci/test-rust
+
+test-postgres-versions:
+	@command -v micromamba >/dev/null || exec .ci/skip "other versions of PostgreSQL need micromamba"; \
+	for version in 13 18; do TIDERACE_PG_VERSION=$$version cargo test --locked -p tiderace-postgres -p tiderace-compat --test it -- --quiet; done
 
 check-arm64:
 	.ci/arm64

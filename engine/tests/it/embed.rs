@@ -144,9 +144,9 @@ fn names_that_are_not_there_are_told_with_those_that_are() {
     let pipeline =
         start("CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT amount FROM orders", 1);
     let error = pipeline.input("order").unwrap_err();
-    assert!(error.code == Code::UnknownTable && error.to_string().contains("registered names: orders"), "{error}");
+    assert!(error.code == Code::UnknownTable && error.to_string().contains("available: orders"), "{error}");
     let error = pipeline.subscribe("result1").unwrap_err();
-    assert!(error.code == Code::UnknownTable && error.to_string().contains("registered names: out"), "{error}");
+    assert!(error.code == Code::UnknownTable && error.to_string().contains("available: out"), "{error}");
     assert_eq!(pipeline.results().unwrap_err().code, Code::UnknownTable);
     let _first = pipeline.subscribe("out").unwrap();
     assert_eq!(pipeline.subscribe("out").unwrap_err().code, Code::OutputTaken);

@@ -32,7 +32,7 @@ use crate::run;
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
 pub(crate) const COMMAND: &str = "run-worker";
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// After this long without rows flowing, the user is told what the job waits for.
 const WAIT_NOTICE: Duration = Duration::from_secs(10);
