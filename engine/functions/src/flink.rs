@@ -152,7 +152,140 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
         word: "EXTRACT",
         applies: |expr, _| part(expr).is_some_and(|part| part.eq_ignore_ascii_case("second")),
     },
+    FlinkDifference {
+        call: "substring(text, 0, n)",
+        here: "counts position 0 towards n: substring('abc', 0, 2) is 'a'",
+        flink: "starts at position 1: 'ab'",
+        instead: "substring(text, 1, n)",
+        word: "substring",
+        applies: |expr, _| matches!(arguments(expr, "substr"), [_, start, _] if number(start).is_none_or(|start| start == 0)),
+    },
+    FlinkDifference {
+        call: "EXTRACT(MILLISECOND FROM time)",
+        here: "includes the seconds: 15678 at 15.678 s",
+        flink: "is the fraction: 678",
+        instead: "EXTRACT(MILLISECOND FROM time) % 1000",
+        word: "EXTRACT",
+        applies: |expr, _| part(expr).is_some_and(|part| part.to_ascii_lowercase().starts_with("millisecond")),
+    },
+    FlinkDifference {
+        call: "EXTRACT(EPOCH FROM time)",
+        here: "includes the fraction of a second",
+        flink: "is an integer",
+        instead: "CAST(floor(EXTRACT(EPOCH FROM time)) AS BIGINT)",
+        word: "EXTRACT",
+        applies: |expr, _| part(expr).is_some_and(|part| part.eq_ignore_ascii_case("epoch")),
+    },
+    FlinkDifference {
+        call: "to_timestamp(text)",
+        here: "is an error for invalid text",
+        flink: "is NULL",
+        instead: "TRY_CAST(text AS TIMESTAMP)",
+        word: "to_timestamp",
+        applies: |expr, schema| parses_a_column(arguments(expr, "to_timestamp"), schema),
+    },
+    FlinkDifference {
+        call: "to_date(text)",
+        here: "is an error for invalid text",
+        flink: "is NULL",
+        instead: "TRY_CAST(text AS DATE)",
+        word: "to_date",
+        applies: |expr, schema| parses_a_column(arguments(expr, "to_date"), schema),
+    },
+    FlinkDifference {
+        call: "sha256(x)",
+        here: "returns BYTES",
+        flink: "returns hexadecimal text",
+        instead: "encode(sha256(x), 'hex')",
+        word: "sha256",
+        applies: |expr, _| !arguments(expr, "sha256").is_empty(),
+    },
+    FlinkDifference {
+        call: "array_contains(array, x)",
+        here: "is NULL when x is NULL",
+        flink: "is true if the array has a NULL",
+        instead: "array_position(array, x) IS NOT NULL",
+        word: "array_contains",
+        applies: |expr, schema| may_be_null(arguments(expr, "array_has").get(1..).unwrap_or_default(), schema),
+    },
+    FlinkDifference {
+        call: "array_concat(a, b)",
+        here: "ignores an array that is NULL",
+        flink: "is NULL if any argument is NULL",
+        instead: "CASE WHEN a IS NOT NULL AND b IS NOT NULL THEN array_concat(a, b) END",
+        word: "array_concat",
+        applies: |expr, schema| may_be_null(arguments(expr, "array_concat"), schema),
+    },
+    FlinkDifference {
+        call: "last_value(x) OVER (…)",
+        here: "is NULL if the last x is NULL",
+        flink: "skips NULLs",
+        instead: "last_value(x) IGNORE NULLS OVER (…)",
+        word: "last_value",
+        applies: |expr, schema| keeps_nulls(expr, "last_value", schema),
+    },
+    FlinkDifference {
+        call: "first_value(x) OVER (…)",
+        here: "is NULL if the first x is NULL",
+        flink: "skips NULLs",
+        instead: "first_value(x) IGNORE NULLS OVER (…)",
+        word: "first_value",
+        applies: |expr, schema| keeps_nulls(expr, "first_value", schema),
+    },
+    FlinkDifference {
+        call: "first_value(x) of a group",
+        here: "follows the watermark column of the table that is grouped; without one, or after a join or union, it is the least x",
+        flink: "follows the order of arrival",
+        instead: "first_value(x ORDER BY time)",
+        word: "first_value",
+        applies: |expr, _| is_unordered(expr, "first_value"),
+    },
+    FlinkDifference {
+        call: "last_value(x) of a group",
+        here: "follows the watermark column of the table that is grouped; without one, or after a join or union, it is the greatest x",
+        flink: "follows the order of arrival",
+        instead: "last_value(x ORDER BY time)",
+        word: "last_value",
+        applies: |expr, _| is_unordered(expr, "last_value"),
+    },
+    FlinkDifference {
+        call: "listagg(x) of a group",
+        here: "is sorted by value",
+        flink: "is in the order of arrival",
+        instead: "listagg(x, ',' ORDER BY time)",
+        word: "listagg",
+        applies: |expr, _| is_unordered(expr, "string_agg"),
+    },
+    FlinkDifference {
+        call: "array_agg(x) of a group",
+        here: "is sorted by value",
+        flink: "is in the order of arrival",
+        instead: "array_agg(x ORDER BY time)",
+        word: "array_agg",
+        applies: |expr, _| is_unordered(expr, "array_agg"),
+    },
+    FlinkDifference {
+        call: "collect(x)",
+        here: "is an array, including NULLs",
+        flink: "counts each value that is not NULL",
+        instead: "count(x) with GROUP BY x",
+        word: "collect",
+        applies: |expr, _| matches!(expr, Expr::AggregateFunction(call) if call.func.name() == "array_agg"),
+    },
 ];
+
+fn is_unordered(expr: &Expr, function: &str) -> bool {
+    matches!(expr, Expr::AggregateFunction(call) if call.func.name() == function && call.params.order_by.is_empty())
+}
+
+fn keeps_nulls(expr: &Expr, function: &str, schema: &dyn ExprSchema) -> bool {
+    matches!(expr, Expr::WindowFunction(call)
+        if call.fun.name() == function && call.params.null_treatment.is_none() && may_be_null(&call.params.args, schema))
+}
+
+fn parses_a_column(args: &[Expr], schema: &dyn ExprSchema) -> bool {
+    args.first().is_some_and(|text| text.any_column_refs() && text.get_type(schema).is_ok_and(|kind| kind.is_string()))
+}
 
 /// The arguments if `expr` is a call of `function`, otherwise empty.
 fn arguments<'e>(expr: &'e Expr, function: &str) -> &'e [Expr] {

@@ -10,6 +10,7 @@ use arrow::compute::{FilterBuilder, is_not_null, prep_null_mask_filter};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
+use datafusion::physical_expr::split_conjunction;
 use datafusion::physical_plan::PhysicalExpr;
 
 use super::failures::Failures;
@@ -151,6 +152,12 @@ impl FusedChain {
         self.joined(parts)
     }
 
+    /// Whether an expression fails for one of `rows`. For the planner; always false if the chain reads the clock.
+    #[must_use]
+    pub fn fails_for(&self, rows: RecordBatch) -> bool {
+        !self.uses_time && self.run(&DeltaBatch::append(rows)).is_err()
+    }
+
     fn lacks_times(&self, done: &DeltaBatch) -> bool {
         self.event_time.is_some_and(|at| done.rows.column(at).null_count() > 0)
     }
@@ -173,7 +180,12 @@ impl FusedChain {
         for step in &*self.steps {
             match step {
                 Step::Filter { predicate, keep, schema } => {
-                    let mask = predicate.evaluate(&rows)?.into_array(rows.num_rows())?;
+                    let mask = match predicate.evaluate(&rows) {
+                        Err(_) if rows.num_rows() == 1 && any_condition_rejects(predicate, &rows) => {
+                            return Ok(DeltaBatch::append(RecordBatch::new_empty(self.output.clone())));
+                        }
+                        mask => mask?.into_array(rows.num_rows())?,
+                    };
                     let mask = mask
                         .as_any()
                         .downcast_ref::<BooleanArray>()
@@ -244,6 +256,15 @@ impl FusedChain {
         joined.push(join(&parts[start..])?);
         Ok(joined)
     }
+}
+
+/// Whether one of the conditions that `predicate` joins by AND is false or NULL for a single row. Then the others needn't be
+/// computable, in whatever order the optimizer has left them.
+fn any_condition_rejects(predicate: &Arc<dyn PhysicalExpr>, row: &RecordBatch) -> bool {
+    split_conjunction(predicate).into_iter().any(|condition| {
+        let value = condition.evaluate(row).and_then(|value| value.into_array(1));
+        value.is_ok_and(|value| value.as_boolean_opt().is_some_and(|value| value.true_count() == 0))
+    })
 }
 
 fn assemble(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, ArrowError> {

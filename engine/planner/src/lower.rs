@@ -63,10 +63,10 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         StreamOp::EmitAfterWatermark { time } => operator(move |core| EmitAfterWatermark::new(&schema, time, table(core))),
         StreamOp::TemporalFilter(plan) => checked(move |_| TemporalFilter::new(&plan, id)),
 
-        StreamOp::GroupAggregate(GroupOp { plan, totals, is_second_phase })
-        | StreamOp::Distinct(GroupOp { plan, totals, is_second_phase }) => {
+        StreamOp::GroupAggregate(GroupOp { plan, totals, is_second_phase, withholds_empty_totals })
+        | StreamOp::Distinct(GroupOp { plan, totals, is_second_phase, withholds_empty_totals }) => {
             let new = if is_second_phase { GroupAggregate::merging } else { GroupAggregate::new };
-            operator(move |core| new(&plan, id, core)?.with_totals(&totals))
+            operator(move |core| new(&plan, id, core)?.withholding_empty_totals(withholds_empty_totals).with_totals(&totals))
         }
         StreamOp::LocalAggregate(plan) => operator(move |core| LocalAggregate::new(&plan, id, core)),
         StreamOp::LocalDistinct { plan, set } => operator(move |core| LocalDistinct::new(&plan, set, id, core)),

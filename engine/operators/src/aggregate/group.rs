@@ -106,6 +106,8 @@ pub struct GroupAggregate {
     /// The keys of this core's totals, and whether each was emitted.
     totals: Keys,
     are_totals_out: bool,
+    /// A total without rows is only emitted at the last mark.
+    withholds_empty_totals: bool,
     /// The epoch's groups.
     touched: Touched,
     emitted: usize,
@@ -146,6 +148,7 @@ impl GroupAggregate {
             started: false,
             totals: Keys::default(),
             are_totals_out: false,
+            withholds_empty_totals: false,
             touched: Touched::default(),
             emitted: 0,
             dead: Keys::default(),
@@ -167,6 +170,13 @@ impl GroupAggregate {
         let codec = RowCodec::new(keys.iter().map(|key| (key.data_type().clone(), ascending)).collect())?;
         codec.encode(&columns, sets.len(), None, &mut self.totals)?;
         Ok(self)
+    }
+
+    /// If set, the global group and the totals have no row while they have no input rows, until the last mark.
+    #[must_use]
+    pub fn withholding_empty_totals(mut self, withholds: bool) -> Self {
+        self.withholds_empty_totals = withholds;
+        self
     }
 
     fn is_total(&self, key: &[u8], hash: u64) -> bool {
@@ -194,7 +204,7 @@ impl GroupAggregate {
     }
 
     /// Emits the changes of the next groups of the epoch; returns `false` while they are being loaded from the device.
-    fn emit_slice(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
+    fn emit_slice(&mut self, is_last: bool, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
         let width = self.aggregates.slot_width();
         let which = self.emitted..(self.emitted + SLICE_ROWS / 2).min(self.touched.len());
         if !self.touched.fetch(which.clone(), self.groups, self.aggregates.record_width(), cx) {
@@ -225,8 +235,12 @@ impl GroupAggregate {
         let (mut indices, mut weights) = (Vec::with_capacity(2 * count), Vec::with_capacity(2 * count));
         for i in 0..count {
             let is_total = !self.totals.hashes.is_empty() && self.is_total(table.key(records[i]), table.hash(records[i]));
-            let had = if self.global { self.started } else { is_total && self.are_totals_out || rows_of(i) > 0 } && !failed[i];
-            let has = (self.global || is_total || rows_of(count + i) > 0) && !failed[count + i];
+            let (had_empty_row, has_empty_row) = match self.withholds_empty_totals {
+                true => (false, is_last && (self.global || is_total)),
+                false => (self.global && self.started || is_total && self.are_totals_out, self.global || is_total),
+            };
+            let had = (had_empty_row || rows_of(i) > 0) && !failed[i];
+            let has = (has_empty_row || rows_of(count + i) > 0) && !failed[count + i];
             if had && has && same(i) {
                 continue;
             }
@@ -387,14 +401,15 @@ impl Operator for GroupAggregate {
         self.aggregates.apply(cx.shard, self.groups, &batch)
     }
 
-    fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        if !self.are_totals_out && self.emitted == 0 && !self.totals.hashes.is_empty() {
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let releases = self.withholds_empty_totals && mark.last;
+        if (releases || !self.are_totals_out) && self.emitted == 0 && !self.totals.hashes.is_empty() {
             self.touch_totals(cx.shard);
         }
-        if self.global && !self.started && self.touched.len() == 0 && cx.core == CoreId(0) {
+        if self.global && (releases || !self.started) && self.touched.len() == 0 && cx.core == CoreId(0) {
             self.touch_global(cx.shard, 1);
         }
-        if self.emitted < self.touched.len() && !self.emit_slice(cx, out)? {
+        if self.emitted < self.touched.len() && !self.emit_slice(mark.last, cx, out)? {
             return Ok(Progress::Waiting);
         }
         if self.emitted < self.touched.len() {

@@ -178,6 +178,11 @@ impl Read<'_> {
     }
 
     fn relation(&mut self, factor: &mut TableFactor) -> Result<()> {
+        if let Some(call) = crate::parse::window::as_window_call(factor) {
+            return Err(Diagnostic::new(Code::Unsupported, "TUMBLE, HOP, CUMULATE and SESSION are only supported in jobs")
+                .at(call?.span)
+                .hint("group by date_bin(INTERVAL '1' MINUTE, ts), or run the script with tiderace run"));
+        }
         let TableFactor::Table { name, alias: given, args, .. } = factor else { return Ok(()) };
         let span = names::span(name);
         if let Some(args) = args {

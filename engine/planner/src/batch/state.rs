@@ -47,6 +47,7 @@ pub(crate) fn session_state(environment: Option<Arc<RuntimeEnv>>) -> Result<Sess
     for total in [ExactTotal::default(), ExactTotal::average()] {
         state.register_udaf(Arc::new(AggregateUDF::new_from_impl(total)))?;
     }
+    state.register_udaf(Arc::new(crate::workarounds::percentile::percentile_cont()))?;
     for deviation in deviations() {
         state.register_udaf(Arc::new(deviation))?;
     }

@@ -257,6 +257,7 @@ fn what_is_wrong_is_told_with_what_to_write() {
         ("SELECT * FROM events", Code::UnknownTable, "in single quotes"),
         ("SELECT * FROM '@/bad.csv'", Code::BadRecord, "'skip'"),
         ("SELECT * FROM read_csv('@/events.csv', dateformat = 'x')", Code::InvalidArgument, "CREATE TABLE"),
+        ("SELECT * FROM TUMBLE(t, ts, INTERVAL '1' MINUTE)", Code::Unsupported, "date_bin"),
         ("INSERT INTO x SELECT 1", Code::Unsupported, "tiderace run"),
         ("SELECT * FROM '-'", Code::PathNotFound, "tiderace query"),
     ] {
@@ -461,4 +462,19 @@ fn outer_joins_and_subqueries_give_the_rows_of_a_job() {
             "2",
         ),
     ]);
+}
+
+#[test]
+fn percentiles_interpolate_with_the_whole_fraction() {
+    let dir = folder(&[]);
+    for (list, wanted) in [
+        ("round(quantile_cont(x, 0.95), 6)", "900000.0"),
+        ("percentile_cont(0.25) WITHIN GROUP (ORDER BY x DESC)", "500000.0"),
+        ("quantile_cont(DISTINCT x, 0.5)", "500000.0"),
+        ("quantile_cont(x, 1), quantile_cont(x, 0.5) FILTER (WHERE x < 0)", "1000000.0|"),
+        ("quantile_cont(x, 0.5) OVER (ORDER BY x ROWS 1 PRECEDING)", "0.0\n0.0\n500000.0\n1000000.0"),
+    ] {
+        let sql = format!("SELECT {list} FROM (VALUES (0), (0), (1000000), (NULL)) t(x)");
+        assert_eq!(ask(dir.path(), &sql).unwrap().trim_end(), wanted, "{sql}");
+    }
 }

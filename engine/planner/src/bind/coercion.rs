@@ -26,6 +26,9 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::number_types::{By, Side, arithmetic, compared, cut, float_of};
 use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
 use crate::settings::edition::Edition;
+use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
+use crate::workarounds::row_casts;
 
 /// Functions that return or combine their arguments, which therefore need a common type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
@@ -50,11 +53,12 @@ impl AnalyzerRule for Coercion {
         if Edition::of(config) == Edition::First {
             return TypeCoercion::new().analyze(plan, config);
         }
-        plan.transform_up_with_subqueries(node).map(|done| done.data)
+        let rules = LogicalRules::of(config);
+        plan.transform_up_with_subqueries(|plan| node(plan, &rules)).map(|done| done.data)
     }
 }
 
-fn node(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+fn node(plan: LogicalPlan, rules: &LogicalRules) -> Result<Transformed<LogicalPlan>> {
     let mut schema = merge_schema(&plan.inputs());
     if let LogicalPlan::TableScan(scan) = &plan {
         schema.merge(&DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?);
@@ -65,7 +69,7 @@ fn node(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             filter.predicate = filter.predicate.cast_to(&DataType::Boolean, &schema)?;
             LogicalPlan::Filter(filter)
         }
-        LogicalPlan::Values(rows) => LogicalPlan::Values(values(rows)?),
+        LogicalPlan::Values(rows) => LogicalPlan::Values(values(rows, rules)?),
         LogicalPlan::Union(inputs) => LogicalPlan::Union(union(inputs)?),
         LogicalPlan::Join(mut join) => {
             let keys = std::mem::take(&mut join.on).into_iter().map(|(left, right)| {
@@ -81,7 +85,7 @@ fn node(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         other => other,
     };
     let names = NamePreserver::new(&plan);
-    let types = Types { schema: &schema };
+    let types = Types { schema: &schema, rules };
     plan.map_expressions(|expr| keep_names(&names, expr, &mut |expr| Ok(Transformed::yes(types.of(expr)?.0))))?
         .map_data(|plan| TypeCoercionRewriter::new(&schema).coerce_plan(plan))?
         .map_data(LogicalPlan::recompute_schema)
@@ -144,6 +148,7 @@ fn literal(value: ScalarValue) -> ScalarValue {
 /// The expressions of one node.
 struct Types<'s> {
     schema: &'s DFSchema,
+    rules: &'s LogicalRules,
 }
 
 impl Types<'_> {
@@ -286,6 +291,14 @@ impl Types<'_> {
                 Expr::InList(list)
             }
             Expr::Case(case) => self.case(case)?,
+            Expr::Cast(Cast { expr, field }) => Expr::Cast(Cast { expr: self.by_position(expr, field.data_type())?, field }),
+            Expr::TryCast(TryCast { expr, field }) => {
+                Expr::TryCast(TryCast { expr: self.by_position(expr, field.data_type())?, field })
+            }
+            Expr::WindowFunction(mut call) if matches!(call.fun.name(), "lag" | "lead") => {
+                self.widen_for_default(&mut call.params.args)?;
+                Expr::WindowFunction(call)
+            }
             Expr::InSubquery(mut within) => {
                 let (kind, other) = (within.expr.get_type(self.schema)?, within.subquery.subquery.schema().field(0).data_type());
                 if let Some(both) = float_of([&kind, other]) {
@@ -312,6 +325,34 @@ impl Types<'_> {
             }
             other => other,
         })
+    }
+
+    /// Prepares the operand of a cast, so that the fields of its ROWs are matched by position.
+    fn by_position(&self, value: Box<Expr>, to: &DataType) -> Result<Box<Expr>> {
+        if !to.is_nested() {
+            return Ok(value);
+        }
+        let renamed = row_casts::renamed(&value, &value.get_type(self.schema)?, to);
+        Ok(renamed.filter(|_| self.rules.uses(PlanRule::RowsByPosition)).map_or(value, Box::new))
+    }
+
+    /// Widens the value of LAG or LEAD if its type cannot hold the default.
+    fn widen_for_default(&self, args: &mut [Expr]) -> Result<()> {
+        let [value, _, default] = args else { return Ok(()) };
+        let kinds = [value.get_type(self.schema)?, default.get_type(self.schema)?];
+        let [from, other] = &kinds;
+        let survives =
+            |given: &ScalarValue| given.cast_to(from).and_then(|cast| cast.cast_to(other)).is_ok_and(|back| back == *given);
+        let are_alike = kinds.iter().all(DataType::is_numeric) || kinds.iter().all(DataType::is_temporal);
+        if are_alike
+            && !constant(default).is_some_and(survives)
+            && let Some(both) = float_of(&kinds).or_else(|| type_union_resolution(&kinds))
+            && both != *from
+            && self.rules.uses(PlanRule::ExactDefaults)
+        {
+            *value = converted(std::mem::take(value), from, &both);
+        }
+        Ok(())
     }
 
     fn kinds(&self, exprs: &[Expr]) -> Result<Vec<DataType>> {
@@ -471,10 +512,10 @@ fn union(union: Union) -> Result<Union> {
 }
 
 /// Rows of VALUES, which DataFusion has cast to DECIMALs already when it built the node.
-fn values(rows: Values) -> Result<Values> {
+fn values(rows: Values, rules: &LogicalRules) -> Result<Values> {
     let Values { schema, mut values } = rows;
     let empty = DFSchema::empty();
-    let types = Types { schema: &empty };
+    let types = Types { schema: &empty, rules };
     let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
     for (at, field) in fields.iter_mut().enumerate() {
         if !matches!(field.data_type(), DataType::Decimal128(..) | DataType::Decimal256(..) | DataType::UInt64) {

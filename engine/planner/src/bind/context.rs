@@ -25,6 +25,7 @@ use crate::error::{Code, Diagnostic};
 use crate::operators::aggregate::AggregateFunction;
 use crate::parse::types;
 use crate::settings::edition::Edition;
+use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
 use crate::workarounds::long_product::LongProduct;
 
@@ -55,6 +56,8 @@ pub(crate) struct Leaf {
     pub kind: LeafKind,
     /// Its columns.
     pub schema: SchemaRef,
+    /// The column for which a table declares a watermark.
+    pub event_time: Option<usize>,
 }
 
 impl TableSource for Leaf {
@@ -98,10 +101,11 @@ fn shared_state() -> Result<&'static SessionState> {
 }
 
 impl Session {
-    pub(crate) fn new(edition: Edition) -> Result<Self> {
+    pub(crate) fn new(edition: Edition, rules: LogicalRules) -> Result<Self> {
         let state = shared_state()?;
         let mut options = state.config_options().as_ref().clone();
         options.extensions.insert(edition);
+        options.extensions.insert(rules);
         Ok(Self {
             // Our planners go first, since the first match wins.
             expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),

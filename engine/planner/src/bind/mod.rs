@@ -11,6 +11,7 @@ pub(crate) mod field_names;
 pub(crate) mod join_marker;
 pub(crate) mod large;
 pub(crate) mod letter_case;
+pub(crate) mod series;
 pub(crate) mod session_call;
 pub(crate) mod similar_to;
 pub(crate) mod star_names;

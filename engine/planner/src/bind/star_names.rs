@@ -1,5 +1,5 @@
 //! Resolves duplicate names in `SELECT *, id FROM t`, which requires the table's schema. A repeated name gets a suffix (`id_1`),
-//! as explicitly listed columns do (`sql::unique_names`).
+//! as explicitly listed columns do (`normalize::unique_names`).
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -93,7 +93,7 @@ struct Relation {
 
 impl Names<'_> {
     /// Rewrites a name inside a subquery so that the planner can resolve it in an outer query: in the spelling of its definition,
-    /// which `plan::names` can't see there; a column of USING as its value; and `row.field` as `(row).field`.
+    /// which `letter_case` can't see there; a column of USING as its value; and `row.field` as `(row).field`.
     fn resolve(&self, expr: &mut Expr) {
         let mut parts = match expr {
             Expr::Identifier(name) => vec![name.clone()],
@@ -324,7 +324,7 @@ impl Names<'_> {
     fn value(&mut self, input: &mut Expr) -> Columns {
         match input {
             Expr::Nested(inner) => self.value(inner),
-            // Without columns it stands for a join (`sql::window::joined_input`).
+            // Without columns it stands for a join (`parse::window::joined_input`).
             Expr::Subquery(query) => self.query(query).filter(|columns| !columns.is_empty()),
             Expr::Identifier(name) => self.table(&ObjectName::from(vec![name.clone()])),
             _ => None,

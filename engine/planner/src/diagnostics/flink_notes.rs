@@ -16,6 +16,9 @@ use crate::functions::FLINK_DIFFERENCES;
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::walk;
 
+/// Names of functions that also have other names. Only these spellings get a note.
+const FLINK_ALIASES: &[&str] = &["listagg", "collect", "array_agg", "array_contains", "array_concat"];
+
 /// The differences found in the job, by table index, with the span of their first occurrence.
 #[derive(Debug, Default)]
 pub(crate) struct FlinkNotes(RefCell<BTreeMap<usize, Option<Span>>>);
@@ -35,10 +38,16 @@ impl FlinkNotes {
     fn scan_expr(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
         let _nothing_fails = expr.apply(|part| {
             // No other expression can differ, and typing is expensive.
-            if matches!(part, Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::Cast(_) | Expr::TryCast(_)) {
+            if matches!(
+                part,
+                Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Cast(_) | Expr::TryCast(_)
+            ) {
                 for (at, one) in FLINK_DIFFERENCES.iter().enumerate() {
                     if !self.0.borrow().contains_key(&at) && (one.applies)(part, schema as &dyn ExprSchema) {
-                        self.0.borrow_mut().insert(at, place(one.word, ast));
+                        let place = place(one.word, ast);
+                        if place.is_some() || !FLINK_ALIASES.contains(&one.word) {
+                            self.0.borrow_mut().insert(at, place);
+                        }
                     }
                 }
             }

@@ -90,7 +90,7 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     if line.contains("Table Functions are not supported") || line.contains("table function") {
         return Some(
             Diagnostic::new(Code::UnknownFunction, "unknown table function")
-                .hint("available: TUMBLE, HOP, CUMULATE, SESSION, UNNEST"),
+                .hint("jobs have TUMBLE, HOP, CUMULATE, SESSION and UNNEST"),
         );
     }
     if line.starts_with("Substring without") {

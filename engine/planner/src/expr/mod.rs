@@ -1,6 +1,7 @@
 //! Helpers for logical expressions, shared by all later stages.
 
 pub(crate) mod clock;
+pub(crate) mod fallible;
 pub(crate) mod kept_names;
 pub(crate) mod number_types;
 pub(crate) mod plans;

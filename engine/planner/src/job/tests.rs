@@ -129,8 +129,8 @@ fn the_trace_has_each_pass_once_and_survives_an_error() {
         .filter_map(|line| line.strip_prefix("== ")?.split([' ', ':']).next())
         .filter(|name| *name != "apply_rules")
         .collect();
-    let expected = "normalize bind split_deep_expressions resolve_types expand_views lift_time_joins subqueries_to_joins \
-                    distinct_on_to_rank hide_not_null restore_not_null stream";
+    let expected = "normalize bind split_deep_expressions resolve_types expand_views order_by_event_time \
+                    guard_filtered_arguments lift_time_joins subqueries_to_joins distinct_on_to_rank hide_not_null restore_not_null stream";
     assert_eq!(steps.join(" "), expected);
     assert!(
         trace.contains("== apply_rules: eliminate_filter ==") && trace.contains("changes=Retract key=[0] time=none state=Keys"),
@@ -147,4 +147,116 @@ fn with_queries_that_double_are_rejected_before_they_are_expanded() {
         (1..=60).map(|n| format!(", v{n} AS (SELECT * FROM v{0} UNION ALL SELECT * FROM v{0})", n - 1)).collect();
     let errors = Planner::new().plan(&format!("{TABLE} WITH v0 AS (SELECT k FROM a){levels} SELECT * FROM v60")).unwrap_err();
     assert_eq!(errors.0[0].code, Code::QueryTooLarge);
+}
+
+/// The final rows of a job's only query, sorted.
+fn rows(plan: JobPlan) -> Result<String, crate::error::Diagnostic> {
+    use crate::runtime::{Job, JobOptions};
+    Job::start(plan.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait()?;
+    let result = plan.results[0].rows()?;
+    let row = |at| {
+        let cells = result.rows.columns().iter().map(|column| arrow::util::display::array_value_to_string(column, at).unwrap());
+        cells.collect::<Vec<_>>().join(",")
+    };
+    let mut rows: Vec<String> = (0..result.num_rows()).map(row).collect();
+    rows.sort();
+    Ok(rows.join(";"))
+}
+
+/// A rule, a query over [`correction_tables`], and its rows.
+#[rustfmt::skip]
+const CORRECTIONS: &[(PlanRule, &str, &str)] = {
+    use PlanRule::{
+        ConsistentTies, CumulativeKeys, ExactDefaults, ExactSimplification, FiltersInPlace, GuardedExpressions, NullableTime,
+        RetractedMetadata, RowsByPosition, SeriesAsRows, TotalsAwaitInput, ValuesByEventTime,
+    };
+    &[
+        (ExactSimplification, "SELECT id FROM t WHERE CAST(d AS DECIMAL(8, 2)) = 2.00", "1;2"),
+        (ExactSimplification, "SELECT id FROM t WHERE TRY_CAST(n AS INT) > 0", "1"),
+        (ExactSimplification, "SELECT id FROM t WHERE n NOT IN (1, 2) OR n NOT IN (3, 4)", "1;2"),
+        (ExactSimplification, "SELECT count(s ~ '.*'), count(n # n) FROM t", "2,2"),
+        (GuardedExpressions, "SELECT count(*), max(6 / j) FILTER (WHERE j > 0) FROM t", "3,3"),
+        (GuardedExpressions, "SELECT id FROM (VALUES ('7')) v (s) JOIN t ON v.s = t.s WHERE CAST(v.s AS INT) > 1", "1"),
+        (GuardedExpressions, "SELECT (SELECT max(CAST(s AS INT)) FROM t WHERE id = v.k) FROM (VALUES (1)) v (k)", "7"),
+        (GuardedExpressions, "SELECT CASE WHEN k = 1 THEN (SELECT max(CAST(s AS INT)) FROM t WHERE id = v.k) END AS m FROM (VALUES (1), (2)) v (k)", ";7"),
+        (FiltersInPlace, "SELECT k FROM (SELECT random() < 0.5 AS k, count(*) AS n FROM generate_series(1, 500) GROUP BY 1) g WHERE k", "true"),
+        (RowsByPosition, "SELECT CAST(r AS ROW<a INT, c INT>) AS x FROM t WHERE id = 1", "{a: 1, c: 2}"),
+        (ExactDefaults, "SELECT CAST(10 * lag(j, 1, 0.5) OVER (ORDER BY id) AS INT) AS x FROM t", "0;20;5"),
+        (SeriesAsRows, "SELECT generate_series(1, j) FROM t WHERE id = 1", "1;2"),
+        (ValuesByEventTime, "SELECT first_value(d), last_value(s) FROM (SELECT d, s FROM t) v", "2.004,x"),
+        (ConsistentTies, "WITH best AS (SELECT * FROM (SELECT *, row_number() OVER (ORDER BY id / 10) AS rn FROM t) v WHERE rn = 1)
+                          SELECT t.j = b.j FROM best a, best b, t WHERE t.id = a.id", "true"),
+        (ConsistentTies, "SELECT id FROM (SELECT *, row_number() OVER (PARTITION BY window_start, window_end ORDER BY window_time DESC) AS rn
+                          FROM TUMBLE(t, ts, INTERVAL '1' HOUR)) v WHERE rn = 1", "3"),
+        (CumulativeKeys, "SELECT window_start, window_end, count(*) FROM CUMULATE(t, ts, INTERVAL '30' MINUTE, INTERVAL '1' HOUR)
+                          GROUP BY window_start, window_end EMIT CHANGES",
+                         "2026-01-01T09:00:00,2026-01-01T09:30:00,3;2026-01-01T09:00:00,2026-01-01T10:00:00,3"),
+        (NullableTime, "SELECT id FROM (SELECT a.id, row_number() OVER (PARTITION BY a.id ORDER BY b.ts) AS rn
+                        FROM t a LEFT JOIN t b ON a.id = b.j AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' HOUR) v WHERE rn = 1", "1;2;3"),
+        (TotalsAwaitInput, "SELECT 6 / count(*) FROM t", "2"),
+        (RetractedMetadata, "SELECT id, line FROM changes", "1,2"),
+    ]
+};
+
+fn correction_tables(folder: &std::path::Path) -> String {
+    let rows = r#"{"id":1,"j":2,"n":5,"d":2.004,"s":"7","r":{"a":1,"b":2},"ts":"2026-01-01 09:01:00"}
+                  {"id":2,"j":0,"n":9000000000,"d":1.996,"s":"x","ts":"2026-01-01 09:02:00"}
+                  {"id":3,"j":3,"d":2.4,"ts":"2026-01-01 09:03:00"}"#;
+    let changes = r#"{"before":null,"after":{"id":1,"v":5},"op":"c"}
+                     {"before":{"id":1,"v":5},"after":{"id":1,"v":8},"op":"u"}"#;
+    let options = |name: &str, text: &str, format: &str| {
+        std::fs::write(folder.join(name), text).unwrap();
+        format!("connector = 'filesystem', path = '{}', format = '{format}'", folder.join(name).display())
+    };
+    format!(
+        "CREATE TABLE t (id INT, j INT, n BIGINT, d DECIMAL(8, 3), s STRING, r ROW<a INT, b INT>, ts TIMESTAMP(3),
+                         WATERMARK FOR ts AS ts) WITH ({});
+         CREATE TABLE changes (id INT, v INT, line BIGINT METADATA FROM 'file.line', PRIMARY KEY (id) NOT ENFORCED) WITH ({});",
+        options("t.json", rows, "json"),
+        options("changes.json", changes, "debezium-json")
+    )
+}
+
+#[test]
+fn corrections_apply_to_new_jobs_and_are_named_when_withheld() {
+    let folder = tempfile::tempdir().unwrap();
+    let (tables, planner) = (correction_tables(folder.path()), Planner::new().collect_results(true));
+    let mut failures = Vec::new();
+    for (rule, query, expected) in CORRECTIONS {
+        let sql = format!("{tables} {query}");
+        let check = || {
+            let fresh = planner.plan(&sql).map_err(|error| error.to_string())?;
+            let stored = released_definition(Edition::Second, &sql);
+            let resumed = planner.resume(&sql, &fresh, |definition| definition == stored).map_err(|error| error.to_string())?;
+            let resumed = resumed.ok_or("it has the plan of version 1")?;
+            let is_named = resumed.notes.iter().any(|note| note.message.contains(rule.name()));
+            if !is_named || resumed.definition() != stored || resumed.fingerprint() != fresh.fingerprint() {
+                return Err(format!("it resumes with {:?}", resumed.notes));
+            }
+            let actual = rows(fresh).map_err(|error| error.to_string())?;
+            if actual == *expected { Ok(()) } else { Err(format!("expected {expected}, got {actual}")) }
+        };
+        failures.extend(check().err().map(|why| format!("{query}\n{why}")));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+fn queries_that_were_rejected_or_failed_have_their_rows() {
+    let folder = tempfile::tempdir().unwrap();
+    let tables = correction_tables(folder.path());
+    for (query, expected) in [
+        ("SELECT count(DISTINCT ts), count(DISTINCT CAST(ts AS DATE)) FROM t", "3,1"),
+        ("SELECT d, CAST(d AS INT) AS whole, count(*) FROM t WHERE id = 1 GROUP BY 1, 2", "2.004,2,1"),
+        ("SELECT CAST(ROW(id, s) AS ROW<a BIGINT, b STRING>) AS x FROM t WHERE id = 1", "{a: 1, b: 7}"),
+        ("SELECT id FROM t WHERE s ~ '^[0-9]+$' AND 6 / j > 1", "1"),
+        ("SELECT 6 / count(*) FROM t GROUP BY ROLLUP (id)", "2;6;6;6"),
+        ("SELECT CASE WHEN count(*) = 0 THEN 1 END AS x FROM t WHERE id > 9", "1"),
+    ] {
+        let plan = Planner::new().collect_results(true).plan(&format!("{tables} {query}")).unwrap();
+        assert_eq!(rows(plan).unwrap(), expected, "{query}");
+    }
+    // If the input ends without rows, the query fails as a batch query does.
+    let plan = Planner::new().collect_results(true).plan(&format!("{tables} SELECT 6 / count(*) FROM t WHERE id > 9")).unwrap();
+    assert!(rows(plan).is_err());
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod array_query;
 pub(crate) mod balance;
+pub(crate) mod cast_names;
 pub(crate) mod distinct_on;
 pub(crate) mod fetch;
 pub(crate) mod format_date;

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
 
 use super::{
-    array_query, balance, distinct_on, fetch, function_forms, group_window, grouping, hints, named_window, numbers, row_values,
-    state_ttl, time_join, unique_names, unnest, unsupported,
+    array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, named_window, numbers,
+    row_values, state_ttl, time_join, unique_names, unnest, unsupported,
 };
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};
@@ -110,6 +110,7 @@ impl VisitorMut for Rewriter<'_> {
         if let Err(error) = group_window::rewrite(query) {
             self.errors.push(error);
         }
+        cast_names::rewrite(query);
         ControlFlow::Continue(())
     }
 

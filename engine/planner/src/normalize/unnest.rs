@@ -1,6 +1,6 @@
 //! `FROM t CROSS JOIN UNNEST(t.list) AS u (element)`, and the same with a comma: one row per element, with the input row's
 //! columns. It becomes `FROM (SELECT *, UNNEST(t.list) AS element FROM t) AS t`, and `u.element` becomes `element`. Other forms
-//! are lateral joins (`plan::unnest`).
+//! are lateral joins (`bind::unnest`).
 
 use std::ops::ControlFlow;
 

@@ -1,5 +1,6 @@
 //! Stage 4: rewrites of logical plans. [`passes`] lists them in their order.
 
+pub(crate) mod aggregate_calls;
 pub(crate) mod checked_expressions;
 pub(crate) mod distinct_on;
 pub(crate) mod filters;
@@ -10,5 +11,6 @@ pub(crate) mod rules;
 pub(crate) mod set_operation;
 pub(crate) mod shared_views;
 pub(crate) mod subquery;
+pub(crate) mod ties;
 pub(crate) mod time_join;
 pub(crate) mod usage;

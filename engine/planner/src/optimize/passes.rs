@@ -8,6 +8,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{AnalyzerRule, Optimizer, OptimizerConfig, OptimizerContext};
 
+use super::aggregate_calls::{guard_filtered_arguments, order_by_event_time};
 use super::checked_expressions::CheckedExpressions;
 use super::query_time::Present;
 use super::subquery::batch::BatchJoins;
@@ -15,6 +16,7 @@ use super::{distinct_on, rules, subquery, time_join};
 use crate::bind::large::stepwise;
 use crate::bind::{self, views};
 use crate::diagnostics::trace::Trace;
+use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
 use crate::workarounds::{declared_not_null, unnest_keys};
 
@@ -51,8 +53,10 @@ const PASSES: &[Pass] = {
         Pass { name: "correct_subqueries", phase: Analysis, scope: Batch, run: |plan, cx| BatchJoins.analyze(plan, cx.config) },
         Pass { name: "check_arithmetic", phase: Analysis, scope: Batch, run: |plan, cx| CheckedExpressions.analyze(plan, cx.config) },
         Pass { name: "expand_views", phase: Optimization, scope: Jobs, run: |plan, cx| views::expanded(plan, cx.config, cx.zone) },
+        Pass { name: "order_by_event_time", phase: Optimization, scope: Jobs, run: |plan, cx| order_by_event_time(plan, &cx.rules()) },
+        Pass { name: "guard_filtered_arguments", phase: Optimization, scope: All, run: |plan, cx| guard_filtered_arguments(plan, &cx.rules()) },
         Pass { name: "lift_time_joins", phase: Optimization, scope: Jobs, run: |plan, _| time_join::lift(plan) },
-        Pass { name: "subqueries_to_joins", phase: Optimization, scope: Jobs, run: |plan, _| subquery::to_joins(plan) },
+        Pass { name: "subqueries_to_joins", phase: Optimization, scope: Jobs, run: |plan, cx| subquery::to_joins(plan, cx.rules()) },
         Pass { name: "distinct_on_to_rank", phase: Optimization, scope: Jobs, run: |plan, _| distinct_on::distinct_on_as_rank(plan) },
         Pass { name: "hide_not_null", phase: Optimization, scope: Jobs, run: |plan, _| declared_not_null::hide(plan) },
         Pass { name: "apply_rules", phase: Optimization, scope: All, run: apply_rules },
@@ -79,6 +83,10 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    fn rules(&self) -> LogicalRules {
+        LogicalRules::of(self.config)
+    }
+
     /// Runs the passes of one phase.
     pub(crate) fn run(&self, phase: Phase, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         let applies = |pass: &&Pass| match (pass.scope, self.target) {
@@ -100,6 +108,6 @@ fn apply_rules(plan: LogicalPlan, cx: &Context<'_>) -> Result<LogicalPlan> {
         Target::Job { keeps_columns } => (rules::for_streams(keeps_columns), &of_job),
         Target::Batch(state) => (Optimizer::new().rules, state),
     };
-    Optimizer::with_rules(unnest_keys::guarded(rules))
+    Optimizer::with_rules(unnest_keys::guarded(rules::exact(rules)))
         .optimize(plan, config, |plan, rule| cx.trace.change(&format!("apply_rules: {}", rule.name()), plan.display_indent()))
 }

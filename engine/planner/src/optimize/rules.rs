@@ -22,7 +22,9 @@ use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 
 use super::filters::{FlatConditions, PushDownColumnFilter};
 use crate::workarounds::constant_overflow::CheckConstants;
+use crate::workarounds::filter_pushdown::ExactPushDown;
 use crate::workarounds::null_safe_keys;
+use crate::workarounds::simplifier::ExactSimplifier;
 
 /// The rules in their order. With `keeps_columns`, unused columns aren't pruned.
 pub(crate) fn for_streams(keeps_columns: bool) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
@@ -46,4 +48,14 @@ pub(crate) fn for_streams(keeps_columns: bool) -> Vec<Arc<dyn OptimizerRule + Se
         rules.push(Arc::new(OptimizeProjections::new()));
     }
     rules
+}
+
+/// Wraps the rules that can change a result.
+pub(crate) fn exact(rules: Vec<Arc<dyn OptimizerRule + Send + Sync>>) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
+    let wrap = |rule: Arc<dyn OptimizerRule + Send + Sync>| match rule.name() {
+        "simplify_expressions" => Arc::new(ExactSimplifier(rule)) as _,
+        "push_down_filter" => Arc::new(ExactPushDown(rule)) as _,
+        _ => rule,
+    };
+    rules.into_iter().map(wrap).collect()
 }

@@ -3,6 +3,7 @@
 pub(crate) mod definition;
 pub(crate) mod edition;
 pub(crate) mod joins;
+pub(crate) mod logical_rules;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Plan versions: rules that change a job's operators or state apply only to jobs that started with them.
 //!
 //! To add such a rule, add a line to [`RULES`], raise [`PlanVersion::NEWEST`] unless that version is still unreleased, and ask
-//! [`PlanVersion::has`] where it applies.
+//! [`PlanVersion::has`] where it applies: through `Builder::uses` in the stream plan, or `LogicalRules::uses` before it.
 
 use std::fmt;
 
@@ -16,10 +16,48 @@ pub enum PlanRule {
     /// A window or interval that a query only implies always bounds its state. Version 1 uses it only for a statement that would
     /// otherwise be rejected, so there a sink's format can change a join's rows.
     ImpliedBounds,
+    /// Keep narrowing casts and NULLs when conditions are simplified.
+    ExactSimplification,
+    /// Compute an expression that can fail only for the rows that the query gives it.
+    GuardedExpressions,
+    /// Keep a filter in place if moving it would draw a random value again or miss a total.
+    FiltersInPlace,
+    /// Cast the fields of a ROW by position, not by name.
+    RowsByPosition,
+    /// Give the value and the default of LAG and LEAD a common type.
+    ExactDefaults,
+    /// Return rows, not an array, for `generate_series` in a select list.
+    SeriesAsRows,
+    /// Order `first_value` and `last_value` of a group by event time.
+    ValuesByEventTime,
+    /// Break a tie the same way for all readers, and by arrival for `window_time`.
+    ConsistentTies,
+    /// Identify a window of CUMULATE by its end.
+    CumulativeKeys,
+    /// Treat the NULL-padded time of an outer interval join as an ordinary column.
+    NullableTime,
+    /// Withhold the row of an aggregation without input if an expression fails for it.
+    TotalsAwaitInput,
+    /// Retract a row of a changelog with the metadata that it was inserted with.
+    RetractedMetadata,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
-const RULES: &[(&str, u32, &str)] = &[("implied-bounds", 2, "release state by a window or interval that the query only implies")];
+const RULES: &[(&str, u32, &str)] = &[
+    ("implied-bounds", 2, "release state by a window or interval that the query only implies"),
+    ("exact-simplification", 2, "keep narrowing casts and NULLs when conditions are simplified"),
+    ("guarded-expressions", 2, "compute an expression that can fail only for the rows that the query gives it"),
+    ("filters-in-place", 2, "keep a filter in place if moving it would draw a random value again or miss a total"),
+    ("rows-by-position", 2, "cast the fields of a ROW by position, not by name"),
+    ("exact-defaults", 2, "give the value and the default of LAG and LEAD a common type"),
+    ("series-as-rows", 2, "return rows, not an array, for generate_series in a select list"),
+    ("values-by-event-time", 2, "order first_value and last_value of a group by event time"),
+    ("consistent-ties", 2, "break a tie the same way for all readers, and by arrival for window_time"),
+    ("cumulative-keys", 2, "identify a window of CUMULATE by its end"),
+    ("nullable-time", 2, "treat the NULL-padded time of an outer interval join as an ordinary column"),
+    ("totals-await-input", 2, "withhold the row of an aggregation without input if an expression fails for it"),
+    ("retracted-metadata", 2, "retract a row of a changelog with the metadata that it was inserted with"),
+];
 
 /// The setting that selects a version.
 pub(crate) const SETTING: &str = "plan.version";

@@ -144,6 +144,12 @@ impl<'t> Builder<'t> {
         id
     }
 
+    /// Whether to apply a versioned rule. Ask only where it could change the plan: the job is then built in each version.
+    pub(crate) fn uses(&self, rule: PlanRule) -> bool {
+        self.rules_met.borrow_mut().insert(rule);
+        self.version.has(rule)
+    }
+
     /// Whether to bound an operator's state by a window or an interval that the query only implies. `is_suitable` is false where that
     /// has no use, or would override a STATE_TTL hint.
     pub(crate) fn uses_implied_bound(&self, is_suitable: bool) -> bool {

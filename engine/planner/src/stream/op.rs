@@ -376,6 +376,8 @@ pub(crate) struct GroupOp {
     pub totals: Vec<u64>,
     /// Whether it merges partial results.
     pub is_second_phase: bool,
+    /// Whether a total has no row while its input is empty, until the input ends.
+    pub withholds_empty_totals: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

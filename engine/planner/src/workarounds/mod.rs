@@ -7,12 +7,16 @@ pub(crate) mod conditions;
 pub(crate) mod constant_overflow;
 pub(crate) mod decimal_range;
 pub(crate) mod declared_not_null;
+pub(crate) mod filter_pushdown;
 pub(crate) mod long_product;
 pub(crate) mod nested_in;
 pub(crate) mod nested_zero;
 pub(crate) mod null_safe_keys;
+pub(crate) mod percentile;
+pub(crate) mod row_casts;
 pub(crate) mod scalar_calls;
 pub(crate) mod set_operation_counts;
+pub(crate) mod simplifier;
 pub(crate) mod unnest_keys;
 
 /// The rows that plain DataFusion returns, separated by `;`, with their values separated by `,`.

@@ -34,7 +34,9 @@ use crate::bind::{self, constants};
 use crate::compile::physical;
 use crate::normalize::balance::in_pairs;
 use crate::parse::types::with_time_digits;
+use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
+use crate::workarounds::simplifier;
 
 /// Expressions up to this depth are planned as they are.
 const DEPTH_MAX: usize = 64;
@@ -249,7 +251,8 @@ impl Cutter<'_> {
         let nullable = schema.iter().map(|(q, f)| (q.cloned(), Arc::new(f.as_ref().clone().with_nullable(true)))).collect();
         let nullable = Arc::new(DFSchema::new_with_metadata(nullable, HashMap::new())?);
         let context = SimplifyContext::builder().with_schema(nullable.clone()).with_config_options(self.config.clone()).build();
-        let expr = ExprSimplifier::new(context).simplify(expr)?;
+        let plain = ExprSimplifier::new(context);
+        let expr = simplifier::exactly(expr, &nullable, &LogicalRules::of(self.config), |expr| plain.simplify(expr))?;
         let compiled = physical(&expr, schema)?;
         let mut hasher = DefaultHasher::new();
         (&expr, &reads).hash(&mut hasher);

@@ -6,7 +6,7 @@
 //! plus an INTERVAL of days or months) must disambiguate repeated local times, so it takes the zone as its last argument. In UTC
 //! nothing is inserted.
 //!
-//! Times carry their declared precision (`sql::types::time_digits`): casts to a lower precision truncate, and
+//! Times carry their declared precision (`parse::types::time_digits`): casts to a lower precision truncate, and
 //! `CAST(time AS STRING)` prints that many digits. Expressions propagate precision as in Flink. A time of unknown precision is
 //! printed in its shortest form.
 

@@ -15,10 +15,13 @@ use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::job::results::QueryResult;
 use crate::operators::materialize::ViewHandle;
+use crate::optimize::passes::{self, Phase};
 use crate::optimize::shared_views::{SharedView, SharedViews};
+use crate::optimize::ties;
 use crate::optimize::usage;
 use crate::settings::version::PlanRule;
 use crate::settings::version::PlanVersion;
+use crate::stream::aggregate::empty_totals;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
@@ -84,9 +87,8 @@ impl ScriptPlanner<'_> {
         for output in outputs {
             let (mut output, mut first) = (output.clone(), Vec::new());
             if shares(&output) {
-                output.plan = self
-                    .optimize(views.cut_out(output.analyzed.clone(), &mut first).ok()?, false, output.span, &Trace::default())
-                    .ok()?;
+                output.analyzed = views.cut_out(output.analyzed.clone(), &mut first).ok()?;
+                output.plan = self.optimize(output.analyzed.clone(), false, output.span, &Trace::default()).ok()?;
             }
             for SharedView { name, analyzed, span } in first {
                 let plan = self.optimize(analyzed.clone(), false, span, &Trace::default()).ok()?;
@@ -98,6 +100,25 @@ impl ScriptPlanner<'_> {
         Some(all)
     }
 
+    /// `outputs`, where those that would break a tie differently keep all columns; `None` if there are none.
+    fn with_consistent_ties(&self, version: PlanVersion, outputs: &[Output]) -> Result<Option<Vec<Output>>> {
+        let conflicts = ties::in_conflict(outputs.iter().map(|output| &output.plan));
+        if conflicts.is_empty() {
+            return Ok(None);
+        }
+        self.rules_met.borrow_mut().insert(PlanRule::ConsistentTies);
+        if !version.has(PlanRule::ConsistentTies) {
+            return Ok(None);
+        }
+        let (mut outputs, untraced) = (outputs.to_vec(), Trace::default());
+        for at in conflicts {
+            let output = &mut outputs[at];
+            let passes = passes::Context { zone: output.zone, ..self.passes(true, &untraced) };
+            output.plan = passes.run(Phase::Optimization, output.analyzed.clone()).map_err(|e| diagnose(&e, output.span))?;
+        }
+        Ok(Some(outputs))
+    }
+
     /// Marks the statements in `rejected` as retries, and adds to it those that lack a window or a bound.
     fn assemble(
         &self,
@@ -106,6 +127,8 @@ impl ScriptPlanner<'_> {
         whole: Span,
         rejected: &mut HashSet<Span>,
     ) -> Result<Assembled, Vec<Diagnostic>> {
+        let unpruned = self.with_consistent_ties(version, outputs).map_err(|error| vec![error])?;
+        let outputs = unpruned.as_deref().unwrap_or(outputs);
         let retries = with_inputs(outputs, rejected).map_err(|e| vec![diagnose(&e, whole)])?;
         let mut usages = BTreeMap::new();
         for output in outputs {
@@ -149,6 +172,7 @@ impl ScriptPlanner<'_> {
         {
             errors.push(error);
         }
+        empty_totals::withhold(&mut builder);
         temporal_filter::bound_downstream(&mut builder.plan);
         if self.settings.require_bound {
             for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys) {

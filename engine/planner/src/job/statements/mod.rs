@@ -32,6 +32,7 @@ use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
 use crate::settings::edition::Edition;
+use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::{self, PlanRule, PlanVersion};
 use crate::settings::{LengthPolicy, Settings};
 use crate::stream::program::Program;
@@ -104,6 +105,17 @@ pub(crate) fn plan(
     program: Option<&dyn Program>,
     trace: &Trace,
 ) -> Result<JobPlan, Diagnostics> {
+    versions::plan_versioned(text, options, trace, |rules, trace| plan_script(text, options, program, trace, rules))
+}
+
+/// Plans all statements with `rules`. Also returns the version that the job asks for, if any.
+fn plan_script(
+    text: &str,
+    options: &super::planner::Planner,
+    program: Option<&dyn Program>,
+    trace: &Trace,
+    rules: LogicalRules,
+) -> Result<(Option<PlanVersion>, Result<JobPlan, Diagnostics>), Diagnostics> {
     let (edition, connectors) = (options.edition, &options.connectors);
     let mut parsed = normalize::parse_nested(text, &options.variables);
     if !parsed.is_whole {
@@ -120,7 +132,7 @@ pub(crate) fn plan(
     }
     let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
     let whole = Span { start: 0, end: text.len() };
-    let mut session = Session::new(edition).map_err(|e| diagnose(&e, whole))?;
+    let mut session = Session::new(edition, rules).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
     let mut planner = ScriptPlanner {
         text,
@@ -149,7 +161,7 @@ pub(crate) fn plan(
             planner.broken.extend(defined_name(&statement.kind));
         }
     }
-    planner.finish(whole)
+    Ok((planner.version_setting.or(options.version), planner.finish(whole)))
 }
 
 /// Attaches connectors and secret values to a statement's options. Returns an error for each missing secret.
@@ -213,7 +225,12 @@ impl ScriptPlanner<'_> {
                     let connector = table::connector_of(&planned.def)?;
                     check_clauses(create, &planned.def, connector)?;
                 }
-                let leaf = Leaf { name: planned.def.name.clone(), kind: LeafKind::Table, schema: planned.schema.clone() };
+                let leaf = Leaf {
+                    name: planned.def.name.clone(),
+                    kind: LeafKind::Table,
+                    schema: planned.schema.clone(),
+                    event_time: planned.watermark.as_ref().map(|(time, _)| *time),
+                };
                 self.session.define(&planned.def.name, Relation::Leaf(Arc::new(leaf)));
                 self.catalog.learn_types(&planned.def.name, &planned.schema);
                 self.tables.insert(planned.def.name.clone(), planned);

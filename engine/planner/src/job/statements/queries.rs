@@ -11,19 +11,20 @@ use crate::bind::field_names::name_fields;
 use crate::bind::large::{deep_syntax, wide_select};
 use crate::bind::letter_case::{as_written, with_spelling};
 use crate::bind::views::{self, View};
-use crate::bind::{constants, star_names};
+use crate::bind::{constants, series, star_names};
 use crate::diagnostics::trace::Trace;
 use crate::diagnostics::{diagnose, has_place, locate};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::optimize::passes::{self, Phase};
 use crate::parse::ast::{Insert, StreamQuery};
 use crate::parse::{names, tokens};
+use crate::settings::logical_rules::LogicalRules;
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
 use crate::workarounds::{conditions, scalar_calls};
 
 impl ScriptPlanner<'_> {
-    fn passes<'a>(&'a self, keeps_columns: bool, trace: &'a Trace) -> passes::Context<'a> {
+    pub(super) fn passes<'a>(&'a self, keeps_columns: bool, trace: &'a Trace) -> passes::Context<'a> {
         passes::Context {
             target: passes::Target::Job { keeps_columns },
             config: self.session.options(),
@@ -83,6 +84,7 @@ impl ScriptPlanner<'_> {
     pub(crate) fn plan_query(&self, query: &Query, span: Span) -> Result<PlannedQuery> {
         scalar_calls::check(query, |name| self.session.get_function_meta(name).is_some()).map_err(|e| diagnose(&e, span))?;
         let mut ast = query.clone();
+        series::as_rows(&mut ast, &LogicalRules::of(self.session.options()));
         name_fields(&mut ast);
         star_names::make(&mut ast, &self.session);
         let written = |ast: Query| {

@@ -62,7 +62,7 @@ impl ScriptPlanner<'_> {
             ViewKind::Stream | ViewKind::Materialized => {
                 let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span, self.trace)?;
                 Emission::from_clause(&create.query.emit)?;
-                let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema };
+                let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema, event_time: None };
                 self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
                 let is_materialized = create.kind == ViewKind::Materialized;
                 let destination = Destination::Shared { name, is_materialized };

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use super::assembly::Assembled;
 use super::{Output, ScriptPlanner};
-use crate::error::{Code, Diagnostic, Span};
+use crate::diagnostics::trace::Trace;
+use crate::error::{Code, Diagnostic, Diagnostics, Span};
+use crate::job::JobPlan;
+use crate::job::planner::Planner;
+use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::{PlanRule, PlanVersion};
 use crate::stream::plan::StreamPlan;
 
@@ -27,7 +31,9 @@ impl ScriptPlanner<'_> {
     /// A job that an earlier release accepted must still run. So if the newest version rejects a job that an earlier one accepts,
     /// the job gets that version, with a warning.
     pub(crate) fn assemble_versioned(&self, outputs: &[Output], whole: Span) -> Result<Versioned, Vec<Diagnostic>> {
-        let requested = self.version_setting.or(self.options.version);
+        // The logical plans of an earlier version get its stream plan.
+        let earlier = Some(LogicalRules::of(self.session.options()).version).filter(|version| *version < PlanVersion::NEWEST);
+        let requested = earlier.or(self.version_setting).or(self.options.version);
         let wanted = requested.unwrap_or(PlanVersion::NEWEST);
         self.rules_met.take();
         let result = self.assemble_in(wanted, outputs, whole);
@@ -50,20 +56,60 @@ impl ScriptPlanner<'_> {
             .unwrap_or(chosen);
         let withheld: Vec<PlanRule> =
             met.into_iter().filter(|rule| !chosen.has(*rule) && plan_of(rule.first_version()) != plan_of(chosen)).collect();
-        let warning = |rule: &PlanRule| {
-            let hint = match &rejection {
-                Some(error) => format!("version {wanted} rejects the job: {}", error.message),
-                None => format!(
-                    "SET 'plan.version' = '{}' applies it, but the job then cannot resume from its checkpoints",
-                    rule.first_version()
-                ),
-            };
-            Diagnostic::new(Code::EarlierPlanVersion, format!("the job uses plan version {chosen}, without the rule {rule}"))
-                .hint(hint)
-        };
-        let warnings = withheld.iter().map(warning).collect();
+        let warnings = withheld.iter().map(|rule| warning(*rule, chosen, rejection)).collect();
         let first = plan_of(PlanVersion::FIRST).filter(|_| version != PlanVersion::FIRST).cloned();
         let done = results.remove(&version).expect("every version was assembled")?;
         Ok(Versioned { done, version, withheld, first, warnings })
     }
+}
+
+/// `rejection` is the error for which the newest version rejects the job, if it does.
+fn warning(rule: PlanRule, chosen: PlanVersion, rejection: Option<&Diagnostic>) -> Diagnostic {
+    let hint = match rejection {
+        Some(error) => format!("version {} rejects the job: {}", PlanVersion::NEWEST, error.message),
+        None => format!(
+            "SET 'plan.version' = '{}' applies it, but the job then cannot resume from its checkpoints",
+            rule.first_version()
+        ),
+    };
+    Diagnostic::new(Code::EarlierPlanVersion, format!("the job uses plan version {chosen}, without the rule {rule}")).hint(hint)
+}
+
+/// Plans a script with the newest logical rules. If any of them applies, plans it again without them, and chooses as
+/// [`ScriptPlanner::assemble_versioned`] does. Logical rules can change a view's columns, so nothing is shared between the two.
+pub(super) fn plan_versioned(
+    text: &str,
+    options: &Planner,
+    trace: &Trace,
+    plan: impl Fn(LogicalRules, &Trace) -> Result<(Option<PlanVersion>, Result<JobPlan, Diagnostics>), Diagnostics>,
+) -> Result<JobPlan, Diagnostics> {
+    let (rules, start) = (LogicalRules::default(), trace.position());
+    let (requested, newest) = plan(rules.clone(), trace)?;
+    let met = rules.met();
+    if met.is_empty() {
+        return newest;
+    }
+    let untraced = Trace::default();
+    let wants_first = requested == Some(PlanVersion::FIRST);
+    if wants_first {
+        trace.rewind(start);
+    }
+    let (_, first) = plan(LogicalRules::new(PlanVersion::FIRST), if wants_first { trace } else { &untraced })?;
+    let is_rejected = newest.as_ref().map_or(true, |plan| !plan.withheld.is_empty());
+    if wants_first || requested.is_none() && is_rejected && first.is_ok() {
+        let mut first = first?;
+        if !newest.as_ref().is_ok_and(|plan| plan.stream == first.stream) {
+            let rejection = newest.as_ref().err().and_then(|errors| errors.0.first());
+            first.notes.extend(met.iter().map(|rule| warning(*rule, PlanVersion::FIRST, rejection)));
+            first.withheld.extend(met);
+        }
+        return Ok(first);
+    }
+    let mut newest = newest?;
+    let first = first.ok().map(|plan| plan.stream);
+    if first.as_ref() != Some(&newest.stream) {
+        (newest.version, newest.first_version) = (PlanVersion::NEWEST, first);
+        newest.definition = options.definition(options.edition, newest.version, text);
+    }
+    Ok(newest)
 }

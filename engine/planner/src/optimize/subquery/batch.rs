@@ -45,7 +45,7 @@ fn needs_own_decorrelation(node: &LogicalPlan) -> bool {
         LogicalPlan::Join(join) => is_lateral(&join.right) || (join.join_type.is_outer() && node.contains_outer_reference()),
         LogicalPlan::Sort(_) => any_expression(node, expr::is_in),
         LogicalPlan::Limit(_) => outer_columns(node).is_ok_and(|columns| !columns.is_empty()),
-        // IN of several columns, as `sql::row_values` writes it.
+        // IN of several columns, as `normalize::row_values` writes it.
         LogicalPlan::SubqueryAlias(alias) => alias.alias.table() == "__in",
         _ => false,
     }

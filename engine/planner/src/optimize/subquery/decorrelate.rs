@@ -17,22 +17,38 @@ use datafusion::logical_expr::{
 };
 
 use super::lateral::is_lateral;
+use super::predicates::filtered;
 use crate::bind::window_functions::window_function;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
+use crate::expr::fallible::is_partial;
 use crate::expr::plans::peel;
 use crate::expr::project;
 use crate::operators::aggregate::AggregateFunction;
 use crate::optimize::distinct_on::distinct_on_as_rank;
 use crate::optimize::join_condition::equality;
+use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 
 /// Generates table and column names that are unique within a query.
 #[derive(Default)]
-pub(crate) struct Fresh(Cell<usize>);
+pub(crate) struct Fresh {
+    next: Cell<usize>,
+    rules: LogicalRules,
+}
 
 impl Fresh {
+    pub(crate) fn new(rules: LogicalRules) -> Self {
+        Self { next: Cell::default(), rules }
+    }
+
+    /// Whether to keep an expression that can fail from the rows that no outer row asks for.
+    pub(crate) fn guards(&self) -> bool {
+        self.rules.uses(PlanRule::GuardedExpressions)
+    }
+
     pub(crate) fn name(&self) -> String {
-        format!("__sub{}", self.0.replace(self.0.get() + 1))
+        format!("__sub{}", self.next.replace(self.next.get() + 1))
     }
 
     /// `exprs` over `input` as new columns.
@@ -89,9 +105,23 @@ pub(crate) struct Outer<'f> {
     /// Its rows, with the columns that subqueries have added.
     pub plan: LogicalPlan,
     pub fresh: &'f Fresh,
+    /// Inside a CASE: the condition on its rows under which the current subquery's value is needed.
+    pub guard: Option<Expr>,
 }
 
-impl Outer<'_> {
+impl<'f> Outer<'f> {
+    pub(crate) fn new(plan: LogicalPlan, fresh: &'f Fresh) -> Self {
+        Self { plan, fresh, guard: None }
+    }
+
+    /// If `expr` is undefined for some of `rows`, returns it as computed only for the pairs that satisfy `conditions`. It then
+    /// reads both sides, so it stays in the join.
+    pub(crate) fn guarded(&self, expr: &Expr, rows: &LogicalPlan, conditions: &[Expr]) -> Result<Option<Expr>> {
+        let guard = conjunction(self.guard.iter().chain(conditions).cloned()).filter(|guard| !guard.is_volatile());
+        let is_needed = |_: &Expr| reads_only(expr, rows) && is_partial(expr, rows.schema()) && self.fresh.guards();
+        guard.filter(is_needed).map(|guard| when(guard, expr.clone()).end()).transpose()
+    }
+
     pub(crate) fn join(&mut self, rows: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<()> {
         self.plan = join(std::mem::take(&mut self.plan), rows, kind, conditions)?;
         Ok(())
@@ -168,7 +198,16 @@ impl Outer<'_> {
     }
 
     fn filter(&self, mut flat: Flat, conditions: &[Expr], schema: &DFSchema) -> Result<Flat> {
-        for condition in self.bind(conditions, schema, &flat)?.into_iter().flat_map(split_conjunction_owned) {
+        let conditions: Vec<Expr> = self.bind(conditions, schema, &flat)?.into_iter().flat_map(split_conjunction_owned).collect();
+        let is_correlated = |condition: &&Expr| flat.rows.as_ref().is_some_and(|rows| !reads_only(condition, rows));
+        let correlated: Vec<Expr> = flat.conditions.iter().chain(conditions.iter().filter(is_correlated)).cloned().collect();
+        for condition in conditions {
+            if let Some(rows) = &flat.rows
+                && let Some(guarded) = self.guarded(&condition, rows, &correlated)?
+            {
+                flat.conditions.push(guarded);
+                continue;
+            }
             match flat.rows.take_if(|rows| reads_only(&condition, rows)) {
                 Some(rows) => flat.rows = Some(LogicalPlanBuilder::from(rows).filter(condition)?.build()?),
                 None => flat.conditions.push(condition),
@@ -190,7 +229,10 @@ impl Outer<'_> {
     /// Rewrites `input` so that `exprs` depend only on its rows, which are tied to the outer query by equalities.
     fn linked(&self, input: Flat, exprs: Vec<Expr>) -> Result<(LogicalPlan, Vec<Link>, Vec<Expr>)> {
         let rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
-        if let Some(links) = self.links(&input.conditions, &rows).filter(|_| exprs.iter().all(|expr| reads_only(expr, &rows))) {
+        let needs_guard = || exprs.iter().any(|expr| is_partial(expr, rows.schema())) && self.fresh.guards();
+        if let Some(links) = self.links(&input.conditions, &rows).filter(|_| exprs.iter().all(|expr| reads_only(expr, &rows)))
+            && (links.is_empty() || !needs_guard())
+        {
             return Ok((rows, links, exprs));
         }
         let read = exprs.iter().chain(&input.conditions).flat_map(Expr::column_refs);
@@ -198,7 +240,10 @@ impl Outer<'_> {
         let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
         let (values, inner) = match outer.is_empty() {
             true => (LogicalPlanBuilder::empty(true).build()?, Vec::new()),
-            false => self.fresh.aggregate(self.plan.clone(), outer.clone(), Vec::new())?,
+            false => {
+                let asking = filtered(self.plan.clone(), self.guard.iter().cloned().collect())?;
+                self.fresh.aggregate(asking, outer.clone(), Vec::new())?
+            }
         };
         let exprs = replaced(exprs, &outer, &inner)?;
         let rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;

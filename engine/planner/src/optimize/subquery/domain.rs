@@ -35,7 +35,7 @@ impl Outer<'_> {
         let names = correlation(plan, &self.plan)?;
         let outer: Vec<Expr> = names.iter().cloned().map(Expr::Column).collect();
         let (values, columns) = self.fresh.aggregate(self.plan.clone(), outer.clone(), Vec::new())?;
-        let domain = Domain(Outer { plan: named_as(values, columns, names)?, fresh: self.fresh });
+        let domain = Domain(Outer::new(named_as(values, columns, names)?, self.fresh));
         let Keyed { rows, keys, columns } = domain.step(plan)?;
         Ok(Flat { rows: Some(rows), conditions: same(&outer, &keys), columns })
     }
@@ -67,7 +67,7 @@ impl Domain<'_> {
             LogicalPlan::Join(step) => self.join(step),
             LogicalPlan::Unnest(unnest) => {
                 let Keyed { rows, keys, columns } = self.input(&unnest.input)?;
-                let mut outer = Outer { plan: rows, fresh: self.0.fresh };
+                let mut outer = Outer::new(rows, self.0.fresh);
                 let columns = outer.unnest(unnest, columns, false)?;
                 Ok(Keyed { rows: outer.plan, keys, columns })
             }
@@ -119,7 +119,7 @@ impl Domain<'_> {
         let conditions = [replaced(on, &self.keys(), &keys)?, same(&left.keys, &right.keys)].concat();
         let columns = match kind {
             LeftMark => {
-                let mut outer = Outer { plan: left.rows, fresh: self.0.fresh };
+                let mut outer = Outer::new(left.rows, self.0.fresh);
                 let mark = outer.has_rows(Flat { rows: Some(right.rows), conditions, columns: Vec::new() })?;
                 return self.keyed(outer.plan, keys, [left.columns, vec![mark]].concat());
             }

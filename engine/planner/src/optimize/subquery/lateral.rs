@@ -18,7 +18,7 @@ pub(crate) fn is_lateral(side: &LogicalPlan) -> bool {
 }
 
 pub(crate) fn as_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
-    let mut outer = Outer { plan: join.left.as_ref().clone(), fresh };
+    let mut outer = Outer::new(join.left.as_ref().clone(), fresh);
     let columns = outer.lateral(&join.right, join.join_type, conditions_of(join))?;
     named_as(outer.plan, [columns_of(join.left.schema()), columns].concat(), join.schema.columns())
 }

@@ -13,10 +13,11 @@ use datafusion::logical_expr::{Join, JoinConstraint, JoinType, LogicalPlan};
 
 use self::decorrelate::{Fresh, correlation, outer_columns, unsupported};
 use super::set_operation;
+use crate::settings::logical_rules::LogicalRules;
 
 /// Turns subqueries into joins, and INTERSECT and EXCEPT into nodes of their own. Runs before any other rule.
-pub(crate) fn to_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let fresh = Fresh::default();
+pub(crate) fn to_joins(plan: LogicalPlan, rules: LogicalRules) -> Result<LogicalPlan> {
+    let fresh = Fresh::new(rules);
     let done = plan.transform_up_with_subqueries(|node| match node {
         // So far, only set operations have become such joins.
         LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => {

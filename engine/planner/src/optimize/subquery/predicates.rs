@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::count::count;
 use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::utils::{conjunction, disjunction, split_conjunction_owned};
+use datafusion::logical_expr::utils::{conjunction, disjunction, merge_schema, split_conjunction_owned};
 use datafusion::logical_expr::{
     Distinct, Expr, ExprSchemable, FetchType, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr,
     col, lit, when,
@@ -24,6 +24,7 @@ use super::single_value;
 use crate::bind::aggregates::planned_aggregate;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
+use crate::expr::fallible::is_partial;
 use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, column_at, is_in, project, subquery_of};
 use crate::operators::aggregate::AggregateFunction;
@@ -38,12 +39,12 @@ pub(crate) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<L
     let plan = match node {
         LogicalPlan::Join(mut join) if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(is_in) => {
             let condition = join.filter.take().unwrap_or(lit(true));
-            filter(Outer { plan: as_joins(LogicalPlan::Join(join), fresh)?.data, fresh }, condition)?
+            filter(Outer::new(as_joins(LogicalPlan::Join(join), fresh)?.data, fresh), condition)?
         }
         LogicalPlan::Join(join) if join.filter.as_ref().is_some_and(is_in) => outer_join(&join, fresh)?,
         LogicalPlan::Join(join) if is_lateral(&join.right) => lateral::as_join(&join, fresh)?,
         node if !any_expression(&node, is_in) => return Ok(Transformed::no(node)),
-        LogicalPlan::Filter(node) => filter(Outer { plan: Arc::unwrap_or_clone(node.input), fresh }, node.predicate)?,
+        LogicalPlan::Filter(node) => filter(Outer::new(Arc::unwrap_or_clone(node.input), fresh), node.predicate)?,
         node @ (LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_)) => with_values(node, fresh)?,
         node @ (LogicalPlan::Sort(_) | LogicalPlan::Window(_)) => {
             let columns = columns_of(node.schema());
@@ -72,7 +73,7 @@ fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Joins the values of a single-input node's subqueries to its input.
 fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
-    let mut outer = Outer { plan: node.inputs()[0].clone(), fresh };
+    let mut outer = Outer::new(node.inputs()[0].clone(), fresh);
     let names = NamePreserver::new(&node);
     let node = node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
     node.map_children(|_| Ok(Transformed::yes(outer.plan.clone())))?.data.recompute_schema()
@@ -117,7 +118,7 @@ pub(crate) fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<Logic
 
 /// An outer join with subqueries in its condition. Each is computed for the rows of the side that it reads.
 fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
-    let mut sides = [&join.left, &join.right].map(|side| Outer { plan: side.as_ref().clone(), fresh });
+    let mut sides = [&join.left, &join.right].map(|side| Outer::new(side.as_ref().clone(), fresh));
     let condition = conjunction(conditions_of(join)).unwrap_or(lit(true));
     let computed = condition.clone().transform_up(|part| {
         let Some(subquery) = subquery_of(&part) else { return Ok(Transformed::no(part)) };
@@ -149,8 +150,8 @@ fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
             None => Transformed::no(part),
         })
     })?;
-    let matches = filter(Outer { plan: other.as_ref().clone(), fresh }, condition.data)?;
-    let mut outer = Outer { plan: kept.as_ref().clone(), fresh };
+    let matches = filter(Outer::new(other.as_ref().clone(), fresh), condition.data)?;
+    let mut outer = Outer::new(kept.as_ref().clone(), fresh);
     let columns = outer.lateral(&matches, JoinType::Left, Vec::new())?;
     named_as(outer.plan, replaced(columns_of(&join.schema), &columns_of(other.schema()), &columns)?, join.schema.columns())
 }
@@ -165,7 +166,15 @@ struct Test {
 impl Outer<'_> {
     /// Replaces the subqueries in `expr` with joined columns.
     fn values(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
-        expr.transform_up(|part| {
+        let branches = expr.transform_down(|part| match part {
+            Expr::Case(_)
+                if has_partial_subquery(&part) && !part.is_volatile() && !part.contains_outer() && self.fresh.guards() =>
+            {
+                Ok(Transformed::new(self.branches(part)?, true, TreeNodeRecursion::Jump))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        let done = branches.data.transform_up(|part| {
             if let Expr::ScalarSubquery(subquery) = &part {
                 return self.scalar(&subquery.subquery).map(Transformed::yes);
             }
@@ -175,7 +184,34 @@ impl Outer<'_> {
                 value = value.or(self.has_rows(unknown)?.and(lit(ScalarValue::Boolean(None))));
             }
             Ok(Transformed::yes(negated_if(test.is_negated, value)))
-        })
+        })?;
+        Ok(Transformed::new_transformed(done.data, done.transformed || branches.transformed))
+    }
+
+    /// Like [`values`](Self::values) for a CASE: each branch's subqueries are computed only for the rows that reach it.
+    fn branches(&mut self, expr: Expr) -> Result<Expr> {
+        let Expr::Case(mut case) = expr else { return Ok(expr) };
+        let before = self.guard.clone();
+        let mut replace = |part: &mut Expr, conditions: &[Expr]| -> Result<()> {
+            self.guard = conjunction(before.iter().chain(conditions).cloned());
+            *part = self.values(std::mem::take(part))?.data;
+            Ok(())
+        };
+        let mut missed = Vec::new();
+        if let Some(operand) = &mut case.expr {
+            replace(operand, &missed)?;
+        }
+        for (when, then) in &mut case.when_then_expr {
+            replace(when, &missed)?;
+            let matches = case.expr.as_deref().map_or(*when.clone(), |operand| operand.clone().eq(*when.clone()));
+            replace(then, &[&missed[..], &[matches.clone().is_true()]].concat())?;
+            missed.push(matches.is_not_true());
+        }
+        if let Some(otherwise) = &mut case.else_expr {
+            replace(otherwise, &missed)?;
+        }
+        self.guard = before;
+        Ok(Expr::Case(case))
     }
 
     fn scalar(&mut self, subquery: &LogicalPlan) -> Result<Expr> {
@@ -206,7 +242,12 @@ impl Outer<'_> {
         let op = op.ok_or_else(|| unsupported("ALL is not supported with this operator", "write NOT EXISTS"))?;
         let value = self.values(value.as_ref().clone())?.data;
         let mut found = self.flatten(as_set(&subquery.subquery, false))?;
-        let (member, mut unknown, mut nulls) = (only_column(&found)?, found.clone(), Vec::new());
+        let (mut member, mut unknown, mut nulls) = (only_column(&found)?, found.clone(), Vec::new());
+        if let Some(rows) = &found.rows
+            && let Some(guarded) = self.guarded(&member, rows, &found.conditions)?
+        {
+            member = guarded;
+        }
         if value.nullable(self.plan.schema())? {
             nulls.push(value.clone().is_null());
         }
@@ -247,6 +288,15 @@ impl Outer<'_> {
         self.plan = named_as(self.plan.clone(), columns_of(self.plan.schema()), names)?;
         Ok(column_at(self.plan.schema(), before.len()))
     }
+}
+
+/// Whether a subquery in `expr` is undefined for some rows.
+fn has_partial_subquery(expr: &Expr) -> bool {
+    let is_partial_node = |node: &LogicalPlan| {
+        let schema = merge_schema(&node.inputs());
+        Ok(any_expression(node, |expr| is_partial(expr, &schema)))
+    };
+    expr.exists(|part| subquery_of(part).map_or(Ok(false), |plan| plan.exists(is_partial_node))).unwrap_or(true)
 }
 
 /// Strips operators that only affect the multiplicity or order of a subquery's rows. With `any_row`, only existence matters.

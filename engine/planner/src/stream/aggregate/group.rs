@@ -145,7 +145,7 @@ fn two_phases(
 
 fn group_op(plan: GroupPlan, totals: Vec<u64>, is_second_phase: bool) -> StreamOp {
     let op = if plan.calls.is_empty() { StreamOp::Distinct } else { StreamOp::GroupAggregate };
-    op(GroupOp { plan, totals, is_second_phase })
+    op(GroupOp { plan, totals, is_second_phase, withholds_empty_totals: false })
 }
 
 fn check(builder: &Builder<'_>, emission: &Emission) -> Result<()> {

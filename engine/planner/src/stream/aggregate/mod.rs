@@ -1,5 +1,6 @@
 //! Plans `GROUP BY`: chooses the operator and collects its calls.
 
+pub(crate) mod empty_totals;
 pub(crate) mod group;
 pub(crate) mod grouping_sets;
 pub(crate) mod session;

@@ -16,6 +16,7 @@ use crate::operators::window::{WINDOW_TIME_BEFORE_END_US, WindowEmission, Window
 use crate::parse::interval;
 use crate::runtime::graph::Route;
 use crate::settings::AggregatePhases;
+use crate::settings::version::PlanRule;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::emission::{Emission, EmissionMode};
 use crate::stream::known_rows;
@@ -293,7 +294,9 @@ pub(crate) fn aggregate(
     let mut stream = Stream::behind(node, base.clone(), roles, changes, has_watermark);
     stream.port = PORT_MAIN;
     stream.shown = shown;
-    stream.unique_keys = vec![(0..=key_count).collect()];
+    // The windows of CUMULATE share their start.
+    let by_end = window.id.is_cumulative && builder.uses(PlanRule::CumulativeKeys);
+    stream.unique_keys = vec![(0..key_count).chain([key_count + usize::from(by_end)]).collect()];
     let mut next_key = 0;
     let mut order: Vec<Expr> = window
         .bounds
@@ -312,7 +315,7 @@ pub(crate) fn aggregate(
         })
         .collect();
     order.extend((key_count + 3..base.fields().len()).map(|at| column_at(&base, at)));
-    if key_count > 0 && !window.bounds.contains(&Some(Bound::Start)) {
+    if key_count > 0 && !by_end && !window.bounds.contains(&Some(Bound::Start)) {
         // The end identifies the window as well as the start does.
         stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
     }

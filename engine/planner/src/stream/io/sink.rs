@@ -21,6 +21,7 @@ use crate::parse::interval;
 use crate::parse::types::{DeclaredLength, data_type_name};
 use crate::runtime::graph::{Route, SinkSpec};
 use crate::settings::OnError;
+use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::stream::emission::{Emission, EmissionMode};
 use crate::stream::op::SinkOp;
@@ -31,6 +32,7 @@ use crate::stream::plan::Retention;
 use crate::stream::program::Program;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::rank;
+use crate::workarounds::row_casts;
 
 /// The target of a statement.
 pub(crate) struct Target {
@@ -204,6 +206,8 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
                 .hint("add an explicit CAST(… AS …)"));
             }
             is_identity = false;
+            let renamed = row_casts::renamed(&column, have.data_type(), field.data_type());
+            let column = renamed.filter(|_| builder.uses(PlanRule::RowsByPosition)).unwrap_or(column);
             let column = coercion::for_sink(column, have.data_type(), field.data_type());
             builder.times.convert(column, field, &stream.schema).map_err(|e| diagnose(&e, span))?
         };

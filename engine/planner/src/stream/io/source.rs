@@ -48,7 +48,10 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
     let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
-    let upsert_key = upserts::key_of_planned(planned)?;
+    let upsert_key = match upserts::key_of_planned(planned)? {
+        None => upserts::key_for_metadata(builder, planned, &usage),
+        key => key,
+    };
     upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
     // The columns that the source node emits: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();

@@ -1,8 +1,4 @@
 //! Equi-joins, and the constructs planned as such: subqueries, INTERSECT and EXCEPT.
-//!
-//! ```text
-//! syntax ─ using ─▶ logical plan ─ subquery, set_operation ─▶ optimizer (rules) ─▶ Join ─ condition, input ─▶ EquiJoin
-//! ```
 
 pub(crate) mod input;
 pub(crate) mod partial_functions;

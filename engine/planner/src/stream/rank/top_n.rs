@@ -10,6 +10,7 @@ use crate::error::{Code, Result};
 use crate::expr::plans::peel;
 use crate::expr::{column_at, plain_column};
 use crate::operators::rank::{RANKS_MAX, RankFunction, Ranks, Ties, TopNPlan};
+use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::expiry::{self, Kept};
@@ -124,6 +125,15 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
     let deduplicates = ranks == FIRST && !rows.by.keys.is_empty();
     let time = match rows.by.order[..] {
         [(column, options)] if append_only && matches!(rows.stream.roles[column], TimeRole::Event | TimeRole::Processing) => {
+            Some(options)
+        }
+        // All rows of a window have the same `window_time`, so arrival decides.
+        [(column, options)]
+            if append_only
+                && window.is_some()
+                && matches!(rows.stream.roles[column], TimeRole::WindowTime(_))
+                && builder.uses(PlanRule::ConsistentTies) =>
+        {
             Some(options)
         }
         _ => None,

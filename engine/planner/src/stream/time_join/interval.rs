@@ -8,6 +8,7 @@ use super::length;
 use super::sides::{Sides, behind, clock_of, is_padded, late_rows, output, position, roles_behind, shown_sides};
 use crate::error::Result;
 use crate::operators::time_join::{Clock, IntervalPlan};
+use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::op::StreamOp;
@@ -71,9 +72,13 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         );
 
     builder.add(StreamOp::IntervalJoin(plan), vec![left_edge, right_edge], schema.inner().clone(), info);
-    let roles =
-        shown_sides(kind).iter().flat_map(|side| roles_behind(&sides.streams[*side], Some(times[*side]), is_padded(kind, *side)));
-    Ok(Some(behind(builder, node, schema, roles.collect(), sides.shown(kind))))
+    let roles = shown_sides(kind).iter().flat_map(|side| {
+        // Event time is never NULL.
+        let may_be_null = is_padded(kind, *side) && builder.uses(PlanRule::NullableTime);
+        roles_behind(&sides.streams[*side], Some(times[*side]).filter(|_| !may_be_null), is_padded(kind, *side))
+    });
+    let roles = roles.collect();
+    Ok(Some(behind(builder, node, schema, roles, sides.shown(kind))))
 }
 
 #[derive(PartialEq)]

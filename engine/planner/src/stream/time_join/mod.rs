@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Join whose condition bounds two time columns (bounds) ───────────────▶ interval
-//! marked Join ─ lift ─▶ TimeJoin (node) ─┬─ ASOF, probe, event time ───▶ as_of
+//! marked Join ─ lift ─▶ TimeJoin ────────┬─ ASOF, probe, event time ───▶ as_of
 //!                                        ├─ processing time ─ a stream ▶ as_of
 //!                                        └─ a table to ask, BROADCAST ─▶ lookup
 //! ```
