@@ -158,7 +158,8 @@ fn rows(plan: JobPlan) -> Result<String, crate::error::Diagnostic> {
         let cells = result.rows.columns().iter().map(|column| arrow::util::display::array_value_to_string(column, at).unwrap());
         cells.collect::<Vec<_>>().join(",")
     };
-    let mut rows: Vec<String> = (0..result.num_rows()).map(row).collect();
+    let mut rows: Vec<String> =
+        (0..result.num_rows()).flat_map(|at| vec![row(at); usize::try_from(result.weights.get(at)).unwrap()]).collect();
     rows.sort();
     Ok(rows.join(";"))
 }
@@ -176,7 +177,7 @@ const CORRECTIONS: &[(PlanRule, &str, &str)] = {
         (ExactSimplification, "SELECT id FROM t WHERE n NOT IN (1, 2) OR n NOT IN (3, 4)", "1;2"),
         (ExactSimplification, "SELECT count(s ~ '.*'), count(n # n) FROM t", "2,2"),
         (GuardedExpressions, "SELECT count(*), max(6 / j) FILTER (WHERE j > 0) FROM t", "3,3"),
-        (GuardedExpressions, "SELECT id FROM (VALUES ('7')) v (s) JOIN t ON v.s = t.s WHERE CAST(v.s AS INT) > 1", "1"),
+        (GuardedExpressions, "SELECT id FROM (SELECT s FROM t WHERE id = 1) v JOIN t ON v.s = t.s WHERE CAST(v.s AS INT) > 1", "1"),
         (GuardedExpressions, "SELECT (SELECT max(CAST(s AS INT)) FROM t WHERE id = v.k) FROM (VALUES (1)) v (k)", "7"),
         (GuardedExpressions, "SELECT CASE WHEN k = 1 THEN (SELECT max(CAST(s AS INT)) FROM t WHERE id = v.k) END AS m FROM (VALUES (1), (2)) v (k)", ";7"),
         (FiltersInPlace, "SELECT k FROM (SELECT random() < 0.5 AS k, count(*) AS n FROM generate_series(1, 500) GROUP BY 1) g WHERE k", "true"),
