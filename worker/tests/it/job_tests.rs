@@ -470,7 +470,8 @@ fn a_lookup_file_takes_its_rows_from_the_case() {
     jobs.write("customers.csv", "id,name\n7,ada\n8,bo\n8,cy\n");
     jobs.write("job.test.yaml", &lookup_case("customers: {file: customers.csv}"));
     jobs.pass();
-    for (customers, message) in [("", "no rows for the lookup table `customers`"), ("customers: [], customers: []", "cannot change")]
+    for (customers, message) in
+        [("", "no rows for the lookup table `customers`"), ("customers: [], customers: []", "cannot change")]
     {
         jobs.write("job.test.yaml", &lookup_case(customers));
         let out = jobs.test(&[]);

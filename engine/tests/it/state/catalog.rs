@@ -59,7 +59,7 @@ fn state_follows_its_operator_to_another_place_in_the_plan() {
         views.rotate_left(1);
     }
     let more = views.concat() + "CREATE MATERIALIZED VIEW d AS SELECT max(v) AS m FROM t;";
-    for (views, because) in [(views[..2].concat(), "nothing takes the place"), (more, "has nothing for")] {
+    for (views, because) in [(views[..2].concat(), "no node of this plan matches"), (more, "has no state for")] {
         let error = start(planned(&(table.clone() + &views), 2), folder.path()).stop().unwrap_err();
         assert!(error.code == Code::CheckpointMismatch && error.message.contains(because), "{error}");
     }
