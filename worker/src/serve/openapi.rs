@@ -171,7 +171,12 @@ fn document() -> Value {
         }
         paths.insert(call.path.to_owned(), json!({call.method: operation}));
     }
-    let schemas = generator.take_definitions(true);
+    let mut schemas = generator.take_definitions(true);
+    // Generated clients have a type of this name.
+    if let Some(mut former) = schemas.get("StatusReply").cloned() {
+        (former["description"], former["deprecated"]) = (json!("The former name of `StatusReply`."), json!(true));
+        schemas.insert("FullStatusReply".to_owned(), former);
+    }
     json!({
         "openapi": "3.1.0",
         "info": {
