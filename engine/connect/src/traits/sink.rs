@@ -100,7 +100,7 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn commit_version(&self, _version: u64, pieces: &[String]) -> Result<()> {
         if pieces.is_empty() { Ok(()) } else { self.commit(pieces) }
     }
-    /// Called before [`Self::commit_version`] if a source of this worker isn't [consistent](super::Source::is_consistent) at the
+    /// Called before [`Self::commit_version`] if a source of this worker isn't [consistent](crate::connect::Source::is_consistent) at the
     /// checkpoint. `true` skips that call: the parts are passed again with the next checkpoint, also after a restart, so
     /// [`Self::remove_uncommitted`] must keep them.
     fn holds_back(&self, _pieces: &[String]) -> Result<bool> {

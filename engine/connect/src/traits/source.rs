@@ -87,7 +87,7 @@ pub trait Source: std::fmt::Debug + Send + Sync {
         None
     }
     /// Whether the input up to these positions is a state that the external system has had: not so within a snapshot or a
-    /// transaction. Only asked if it [follows checkpoints](Self::follows_checkpoints); see [`super::Sink::holds_back`].
+    /// transaction. Only asked if it [follows checkpoints](Self::follows_checkpoints); see [`Sink::holds_back`](crate::connect::Sink::holds_back).
     fn is_consistent(&self, _positions: &[Position]) -> bool {
         true
     }
