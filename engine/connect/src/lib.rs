@@ -10,6 +10,8 @@ pub mod infer;
 #[doc(hidden)]
 pub mod outbox;
 mod table;
+#[doc(hidden)]
+pub mod table_files;
 mod traits;
 
 use tiderace_base::{batch, error, ids, time, types};

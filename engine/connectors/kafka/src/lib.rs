@@ -17,13 +17,12 @@ mod number;
 mod options;
 mod sink;
 mod source;
-mod table_files;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tiderace_base::error;
 use tiderace_connect::connect::{self, Connector, Connectors};
-use tiderace_connect::format;
+use tiderace_connect::{format, table_files};
 
 /// Adds `kafka` and `upsert-kafka`.
 #[must_use]

@@ -55,6 +55,7 @@ const OPTIONS: &[(&str, Role)] = &[
     (ALIGNMENT_DRIFT, Adjustable(Duration)),
     (ALIGNMENT_GROUP, Adjustable(Text)),
     ("source.monitor-interval", AdjustableValue(Duration)),
+    ("source.allow-shorter-files", Runtime),
     ("sink.rolling-policy.file-size", Adjustable(Bytes)),
     ("sink.rolling-policy.*-interval", Adjustable(Duration)),
     ("sink.open-partitions-max", Adjustable(Integer)),

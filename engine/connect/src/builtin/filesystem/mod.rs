@@ -15,6 +15,8 @@ use crate::connect::{ConnectorSpec, OptionSpec, OptionType, Options};
 /// The metadata key for a record's raw text, which the planner requests when rejected rows are kept.
 #[doc(hidden)]
 pub const FILE_RECORD: &str = "file.record";
+/// The option that accepts files which have shrunk since the checkpoint.
+const ALLOW_SHORTER: &str = "source.allow-shorter-files";
 
 /// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
@@ -41,6 +43,13 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
             default: Some("true"),
             required: false,
             doc: "Whether to read subfolders.",
+        },
+        OptionSpec {
+            key: ALLOW_SHORTER,
+            kind: OptionType::Bool,
+            default: Some("false"),
+            required: false,
+            doc: "Resume although an unfinished file is shorter than at the checkpoint. Rows that were removed from it are not read.",
         },
         OptionSpec {
             key: "source.monitor-interval",

@@ -5,6 +5,7 @@
 
 mod assignment;
 mod columns;
+mod faulty;
 mod known;
 mod lull;
 mod position;
@@ -24,6 +25,7 @@ use std::time::Duration;
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 
 use self::columns::{ColumnOrigin, metadata_origin};
+use self::faulty::FaultyFiles;
 use self::known::KnownFiles;
 use self::lull::Lull;
 use self::position::{Positions, Traits};
@@ -33,7 +35,7 @@ use self::watch::Watch;
 use super::compression::{self, Compression};
 use super::failure::{Damage, Failure, unreadable};
 use super::listing::{FileInfo, Pattern, stat_file};
-use super::{parquet, partition};
+use super::{ALLOW_SHORTER, parquet, partition};
 use crate::connect::lookup::Snapshot;
 use crate::connect::{CoreInit, JobRun, Position, Ring, Source, SourceReader, SourceRef, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
@@ -49,6 +51,7 @@ pub struct FileSource {
     /// Whether readers take their splits from a checkpoint instead of the listing.
     is_resumed: AtomicBool,
     lull: Arc<Lull>,
+    faulty: Mutex<Arc<FaultyFiles>>,
 }
 
 /// State shared by all readers.
@@ -67,6 +70,7 @@ struct Shared {
     text: TextOptions,
     compression: Option<Compression>,
     monitor_interval: Option<Duration>,
+    allows_shorter_files: bool,
     /// The value in a path that stands for NULL.
     default_name: String,
     /// Listed once, by the first caller, so that all cores divide the same files.
@@ -138,6 +142,7 @@ impl FileSource {
             text,
             compression,
             monitor_interval,
+            allows_shorter_files: options.bool(ALLOW_SHORTER)?.unwrap_or(false),
             default_name: options.text("partition.default-name").unwrap_or(partition::DEFAULT_NAME).to_owned(),
             splits: OnceLock::new(),
         };
@@ -156,7 +161,12 @@ impl FileSource {
             mailbox: Mutex::default(),
             is_resumed: AtomicBool::new(false),
             lull: Lull::new(),
+            faulty: Mutex::default(),
         })
+    }
+
+    fn faulty(&self) -> Arc<FaultyFiles> {
+        self.faulty.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn mailbox(&self) -> Option<Arc<Mailbox>> {
@@ -190,8 +200,9 @@ impl Shared {
     }
 
     /// Finds the splits that a position has yet to read; fails if one is gone or has changed.
-    fn resume(&self, position: &Position) -> Result<(Positions, VecDeque<(SplitId, Split)>)> {
-        let resume = |splits: &[Split]| Positions::resume(position, splits, self.traits(), &|path| self.compression_of(path));
+    fn resume(&self, position: &Position, faulty: Option<&FaultyFiles>) -> Result<(Positions, VecDeque<(SplitId, Split)>)> {
+        let resume =
+            |splits: &[Split]| Positions::resume(position, splits, self.traits(), &|path| self.compression_of(path), faulty);
         if self.monitor_interval.is_some() || Positions::are_done(position) {
             resume(&self.splits_left(position)?)
         } else {
@@ -268,7 +279,12 @@ impl Shared {
 
     fn traits(&self) -> Traits {
         let is_debezium = matches!(self.format.kind, FormatKind::DebeziumJson(_));
-        Traits { is_watched: self.monitor_interval.is_some(), has_tombstones: is_debezium, has_updates: is_debezium }
+        Traits {
+            is_watched: self.monitor_interval.is_some(),
+            has_tombstones: is_debezium,
+            has_updates: is_debezium,
+            allows_shorter_files: self.allows_shorter_files,
+        }
     }
 
     fn splits_of(&self, file: FileInfo) -> Result<Vec<Split>> {
@@ -328,7 +344,7 @@ impl Source for FileSource {
     }
 
     fn check_positions(&self, positions: &[Position], _is_new_job: bool) -> Result<()> {
-        positions.iter().try_for_each(|position| self.shared.resume(position).map(drop))
+        positions.iter().try_for_each(|position| self.shared.resume(position, None).map(drop))
     }
 
     fn supports_workers(&self) -> bool {
@@ -353,6 +369,7 @@ impl Source for FileSource {
     fn begin(&self, run: &JobRun) -> Result<()> {
         *self.mailbox.lock().unwrap_or_else(PoisonError::into_inner) = (run.workers() > 1).then(|| Arc::new(Mailbox::new(run)));
         self.lull.begin(run.worker(), run.workers());
+        *self.faulty.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(FaultyFiles::load(run)?);
         Ok(())
     }
 
@@ -380,7 +397,13 @@ impl Source for FileSource {
         let known = || if self.shared.is_changelog() { KnownFiles::on_first_core(init) } else { KnownFiles::new(init) };
         let watch = self.shared.monitor_interval.map(|interval| Watch::new(interval, init, known(), splits, self.verifier(init)));
         let watch = watch.map(|watch| self.following(watch));
-        Ok(Box::new(Reader::new(Arc::clone(&self.shared), Positions::new(&queue, self.shared.traits()), queue, watch)))
+        Ok(Box::new(Reader::new(
+            Arc::clone(&self.shared),
+            Positions::new(&queue, self.shared.traits()),
+            queue,
+            watch,
+            self.faulty(),
+        )))
     }
 
     fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
@@ -388,7 +411,7 @@ impl Source for FileSource {
         let shared = &self.shared;
         let watch = shared.monitor_interval.map(|interval| Watch::resume(interval, init, position, self.verifier(init)));
         let watch = watch.transpose()?.map(|watch| self.following(watch));
-        let (positions, queue) = shared.resume(position)?;
-        Ok(Box::new(Reader::new(Arc::clone(shared), positions, queue, watch)))
+        let (positions, queue) = shared.resume(position, Some(&self.faulty()))?;
+        Ok(Box::new(Reader::new(Arc::clone(shared), positions, queue, watch, self.faulty())))
     }
 }

@@ -17,8 +17,10 @@ use serde_json::Value;
 use twox_hash::XxHash3_64;
 
 use super::Split;
+use super::faulty::FaultyFiles;
 use super::known::KnownFiles;
 use crate::batch::Weights;
+use crate::builtin::filesystem::ALLOW_SHORTER;
 use crate::builtin::filesystem::compression::Compression;
 use crate::builtin::filesystem::failure::unreadable;
 use crate::builtin::filesystem::listing::FileInfo;
@@ -228,6 +230,8 @@ pub struct Traits {
     pub has_tombstones: bool,
     /// A record may be two rows, or one bad record, depending on the columns that are read. Counts alone then give no position.
     pub has_updates: bool,
+    /// See [`ALLOW_SHORTER`].
+    pub allows_shorter_files: bool,
 }
 
 /// A serializable path; stored as bytes if it isn't UTF-8.
@@ -303,21 +307,41 @@ impl SplitPosition {
             }
         };
         let path = file.path.display();
-        let change = format!("file '{path}' has {} bytes, but had {} at the checkpoint", file.size, self.size);
         let message = match split {
-            Some(split) if self.is_unread() || self.has_read_part(file, compression)? => {
-                if file.size < self.size {
-                    tracing::warn!("{change}; its unread part is read as it is now");
-                }
-                return Ok(split);
-            }
-            None if file.size != self.size => format!("{change}, and some of its row groups may have been read"),
+            Some(split) if self.is_unread() || self.has_read_part(file, compression)? => return Ok(split),
+            None if file.size != self.size => format!("{}, and some of its row groups may have been read", self.resized(file)),
             Some(_) | None => format!("file '{path}' was replaced or changed after part of it was read"),
         };
         Err(Diagnostic::new(Code::CorruptFile, message).hint(
             "restore the original file under this name; the job then resumes from its checkpoint, and 'on_error' gets it past bad \
              records",
         ))
+    }
+
+    fn resized(&self, file: &FileInfo) -> String {
+        format!("file '{}' has {} bytes, but had {} at the checkpoint", file.path.display(), file.size, self.size)
+    }
+
+    /// Refuses a file that may have lost unread rows.
+    fn check_length(&self, file: &FileInfo, traits: Traits, faulty: &FaultyFiles) -> Result<()> {
+        if file.size >= self.size {
+            return Ok(());
+        }
+        if traits.allows_shorter_files || faulty.contains(self.key(traits)) {
+            tracing::warn!("{}; its unread part is read as it is now", self.resized(file));
+            return Ok(());
+        }
+        Err(Diagnostic::new(Code::CorruptFile, format!("{}, so unread rows may be lost", self.resized(file))).hint(format!(
+            "restore the original file under this name; or, if it was shortened on purpose, set '{ALLOW_SHORTER}' = 'true'. Either \
+             way the job resumes from its checkpoint"
+        )))
+    }
+
+    fn key(&self, traits: Traits) -> u64 {
+        // Only in a watched folder can two splits have one name.
+        let identity = self.identity.filter(|_| traits.is_watched);
+        let seed = identity.unwrap_or(0).wrapping_add(self.group.unwrap_or(0) as u64);
+        XxHash3_64::oneshot_with_seed(seed, self.path.path().as_os_str().as_bytes())
     }
 
     /// Whether a file still starts with what was read. Only one that may have changed is compared in all that was decoded.
@@ -397,11 +421,7 @@ impl Positions {
 
     /// Identifies a split in every run and on every core.
     pub fn key(&self, id: SplitId) -> Option<u64> {
-        let entry = self.of.get(&id)?;
-        // Only in a watched folder can two splits have one name.
-        let identity = entry.identity.filter(|_| self.traits.is_watched);
-        let seed = identity.unwrap_or(0).wrapping_add(entry.group.unwrap_or(0) as u64);
-        Some(XxHash3_64::oneshot_with_seed(seed, entry.path.path().as_os_str().as_bytes()))
+        self.of.get(&id).map(|entry| entry.key(self.traits))
     }
 
     /// Notes the lines of a batch that is about to be delivered; `lines` are those of its rows.
@@ -468,11 +488,13 @@ impl Positions {
     }
 
     /// Restores a previous run's position: its positions, and the splits to read. `splits`: those that exist now.
+    /// `faulty` is `None` before the run begins; shorter files are then left for its readers to judge.
     pub(super) fn resume(
         position: &Position,
         splits: &[Split],
         traits: Traits,
         compression: &dyn Fn(&Path) -> Compression,
+        faulty: Option<&FaultyFiles>,
     ) -> Result<(Self, VecDeque<(SplitId, Split)>)> {
         let files = || splits.chunk_by(|a, b| Arc::ptr_eq(&a.file, &b.file));
         let by_name: HashMap<&Path, &[Split]> = files().map(|splits| (splits[0].file.path.as_path(), splits)).collect();
@@ -486,8 +508,12 @@ impl Positions {
             let named = by_name.get(entry.path.path().as_path()).copied();
             let same = || by_identity.get(&entry.identity?).copied();
             let found = named.filter(|splits| splits[0].file.identity == entry.identity).or_else(same).or(named);
-            let splits = found.ok_or_else(|| entry.missing())?;
+            let Some(splits) = found else {
+                faulty.map_or(Ok(()), |faulty| faulty.add(entry.key(traits)))?;
+                return Err(entry.missing());
+            };
             let split = entry.split_in(splits, compression(&splits[0].file.path))?;
+            faulty.map_or(Ok(()), |faulty| entry.check_length(&split.file, traits, faulty))?;
             entry.size = split.file.size;
             let skip = match entry.last_line {
                 Some(last) => Skip { since: last.delivered, last_line: Some(last.number), ..Skip::default() },

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use serde_json::Value;
 
+use super::faulty::FaultyFiles;
 use super::position::{Head, HeadHasher, Positions, Skip};
 use super::ready::{Ready, Rows};
 use super::watch::Watch;
@@ -104,6 +105,7 @@ pub(super) struct Reader {
     read_bytes: Arc<AtomicU64>,
     /// Set if the folder is watched.
     watch: Option<Watch>,
+    faulty: Arc<FaultyFiles>,
 }
 
 impl SourceReader for Reader {
@@ -116,6 +118,8 @@ impl SourceReader for Reader {
         }
         let mut ready = std::mem::take(&mut self.ready);
         let answer = if ready.is_empty() { self.try_poll(rows_max, &mut ready) } else { Ok(self.answer) };
+        let noted = ready.faulty_splits().filter_map(|split| self.positions.key(split)).try_for_each(|key| self.faulty.add(key));
+        let answer = noted.and(answer);
         self.has_failed = answer.is_err();
         self.ended_step = ready.deliver(&mut self.positions, out);
         self.ready = ready;
@@ -171,6 +175,7 @@ impl Reader {
         positions: Positions,
         queue: VecDeque<(SplitId, Split)>,
         watch: Option<Watch>,
+        faulty: Arc<FaultyFiles>,
     ) -> Self {
         let reports_idle = watch.as_ref().is_some_and(Watch::gets_no_files);
         Self {
@@ -190,6 +195,7 @@ impl Reader {
             block: vec![0; BLOCK_BYTES],
             read_bytes: Arc::default(),
             watch,
+            faulty,
         }
     }
 

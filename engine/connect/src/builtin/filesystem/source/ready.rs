@@ -74,6 +74,16 @@ impl Ready {
         records.sum()
     }
 
+    /// The split of each batch that has a bad record.
+    pub fn faulty_splits(&self) -> impl Iterator<Item = SplitId> {
+        self.items.iter().filter_map(|item| match item {
+            Item::Rows(Rows { batch, .. }) | Item::Other(SourceEvent::Rows(batch)) => {
+                (!batch.rejected.is_empty()).then_some(batch.split)
+            }
+            Item::Other(_) => None,
+        })
+    }
+
     /// Moves everything up to the end of the next step to `out`, and counts it in `positions`. Returns whether a step ended.
     pub fn deliver(&mut self, positions: &mut Positions, out: &mut Vec<SourceEvent>) -> bool {
         while let Some(item) = self.items.pop_front() {

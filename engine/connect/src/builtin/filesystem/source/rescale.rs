@@ -9,7 +9,7 @@ use crate::error::Result;
 pub(super) fn redistribute(shared: &Shared, positions: &[Position], cores: usize, has_workers: bool) -> Result<Vec<Position>> {
     let mut left = Vec::new();
     for position in positions {
-        let (_, queue) = shared.resume(position)?;
+        let (_, queue) = shared.resume(position, None)?;
         left.extend(queue.into_iter().map(|(id, split)| (id.0, &position[&u64::from(id.0)], split)));
     }
     // Splits are read in the order of their numbers, which need not have been unique across workers.

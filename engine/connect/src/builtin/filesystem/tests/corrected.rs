@@ -4,13 +4,14 @@ use std::io::Write as _;
 use std::ops::Range;
 
 use super::*;
-use crate::connect::Position;
+use crate::connect::{JobRun, Position, RunCheckpoints};
 
 const ONE_CORE: CoreInit = CoreInit { core: CoreId(0), cores: 1 };
 
 /// A job on one core that takes a checkpoint after each poll, and fails at a bad record.
 struct Job {
     dir: tempfile::TempDir,
+    volume: tempfile::TempDir,
     options: Vec<(&'static str, &'static str)>,
     checkpoint: Position,
     ids: Vec<i32>,
@@ -21,7 +22,8 @@ impl Job {
     fn both(options: &[(&'static str, &'static str)], name: &str, content: &[u8]) -> [Self; 2] {
         [None, Some(("source.monitor-interval", "1 h"))].map(|watch| {
             let options = options.iter().copied().chain(watch).collect();
-            let mut job = Self { dir: tempfile::tempdir().unwrap(), options, checkpoint: Position::new(), ids: Vec::new() };
+            let [dir, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let mut job = Self { dir, volume, options, checkpoint: Position::new(), ids: Vec::new() };
             job.write(name, content);
             job.take_checkpoint(&mut *job.source().open(ONE_CORE).unwrap());
             job
@@ -34,7 +36,10 @@ impl Job {
 
     fn source(&self) -> SourceRef {
         let options = [&[("path", self.dir.path().to_str().unwrap())], &self.options[..]].concat();
-        Table::new(&table(), &options).source().unwrap()
+        let source = Table::new(&table(), &options).source().unwrap();
+        let checkpoints = RunCheckpoints { folder: self.volume.path().join("table"), ..RunCheckpoints::default() };
+        source.begin(&JobRun::default().with_checkpoints(checkpoints)).unwrap();
+        source
     }
 
     fn take_checkpoint(&mut self, reader: &mut dyn SourceReader) {
@@ -186,6 +191,20 @@ fn a_file_is_refused_if_its_read_part_has_changed() {
         assert!(without_hash.get_mut(&0).unwrap().as_object_mut().unwrap().remove("decoded").is_some());
         assert_eq!(job.source().reopen(ONE_CORE, &without_hash).err().unwrap().code, Code::CorruptFile);
         job.ends_with(0..900);
+    }
+}
+
+#[test]
+fn a_sound_file_that_has_lost_unread_rows_is_refused_until_that_is_allowed() {
+    // logrotate's copytruncate empties a file, which may grow again.
+    for left in [0, 2] {
+        for mut job in Job::both(JSON, "a", json(0..5).as_bytes()) {
+            job.write("a", json(0..left));
+            // A restart is no consent.
+            (0..2).for_each(|_| job.fails_with("set 'source.allow-shorter-files' = 'true'"));
+            job.options.push(("source.allow-shorter-files", "true"));
+            job.ends_with(0..left);
+        }
     }
 }
 

@@ -82,6 +82,7 @@ pub fn remove(folder: &Path, name: &str) -> Result<()> {
 }
 
 /// The directory that all revisions and workers of the job have in common.
+#[must_use]
 pub fn job_directory(folder: &Path) -> &Path {
     let directory = revisions(folder).or(folder.parent()).unwrap_or(folder);
     let is_worker = |path: &&Path| {
@@ -90,6 +91,8 @@ pub fn job_directory(folder: &Path) -> &Path {
     directory.ancestors().take(2).find(is_worker).and_then(Path::parent).unwrap_or(directory)
 }
 
+/// Whether the job has a folder for each revision.
+#[must_use]
 pub fn has_revisions(folder: &Path) -> bool {
     revisions(folder).is_some()
 }
