@@ -194,6 +194,20 @@ impl WriteHistory {
         Err(outdated(&format!("the job goes back to an earlier state, and {target} has no record of its last write")))
     }
 
+    /// The latest time that the volume knows the job to have run at, µs since 1970; `None` if the job starts anew.
+    #[must_use]
+    pub fn last_active_us(&self) -> Option<i64> {
+        self.checkpoint.map(|(time_us, _)| self.logged.iter().map(|stamp| stamp.time_us).fold(time_us, i64::max))
+    }
+
+    /// The error for a target that has lost its stamps, and has rows from after [`Self::last_active_us`].
+    #[must_use]
+    pub fn later_rows(target: &str) -> Diagnostic {
+        outdated(&format!(
+            "{target} has rows that are newer than the job's checkpoint, and no longer has a record of who wrote them"
+        ))
+    }
+
     fn check_unknown(&self, target: &str) -> Result<()> {
         let Some(folder) = &self.unknown else { return Ok(()) };
         let message = format!(

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 use crate::connect::{Position, WriteHistory};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 
 /// Whether a job is ending.
 pub trait RunFlags: fmt::Debug + Send + Sync {
@@ -155,6 +155,16 @@ impl JobRun {
     #[must_use]
     pub fn generation(&self) -> Option<&Generation> {
         self.generation.as_ref()
+    }
+
+    /// Reports that the target refuses what fencing needs. A single worker goes on, as it did before there were fences, and so does
+    /// an exactly-once sink, whose commits protect it.
+    pub fn report_unfenced(&self, refusal: Diagnostic, is_exactly_once: bool) -> Result<()> {
+        if self.workers() > 1 && !is_exactly_once {
+            return Err(refusal);
+        }
+        tracing::warn!(code = %refusal.code, hint = refusal.hint.as_deref(), "{}", refusal.message);
+        Ok(())
     }
 
     /// The ordinal of this process among the job's workers.

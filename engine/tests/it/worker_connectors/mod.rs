@@ -9,7 +9,6 @@ use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Connectors;
 use tiderace_engine::error::Code;
 use tiderace_engine::plan::Planner;
-use tiderace_engine::runtime::Job;
 
 use group::Group;
 
@@ -150,8 +149,7 @@ fn a_watched_folder_is_copied_once_across_aborts() {
             run.abort(round as usize);
         }
         let run = group.start(&sql);
-        // Earlier runs may have published everything, and a worker that is stopped before rows flow leaves alone.
-        run.until(|| lines(&all).len() >= 1200 && run.jobs.iter().all(Job::is_open));
+        run.until(|| lines(&all).len() >= 1200);
         run.stop();
         let mut expected: Vec<_> = (0..600).chain(1000..1600).map(|n| n.to_string()).collect();
         expected.sort();

@@ -86,7 +86,7 @@ impl Fence {
         Address { topic: self.topic.clone(), id: format!("{}-{}-{}", self.id_prefix, self.rank, self.worker) }
     }
 
-    /// Fences earlier runs at a start. The inner error is a warning: the brokers don't allow it, and the sink must do without.
+    /// Fences earlier runs at a start. The inner error says that the brokers don't allow it.
     pub fn begin(&mut self) -> Result<Result<Sender, Diagnostic>> {
         let (run, since) = (self.session.run.clone(), Instant::now());
         let folder = run.checkpoints.as_ref().map(|checkpoints| &checkpoints.folder);

@@ -245,8 +245,8 @@ impl KafkaSink {
                 self.check_unstamped(&session.run)?;
                 let hint = format!("grant Read on groups that begin with '{}'; or set '{FENCING}' = 'false'", self.prefix);
                 let what = format!("a start from a backup or savepoint may leave wrong rows in topic '{}'", self.topic);
-                tracing::warn!(sink = self.table, code = %Code::SinkNotFenced, hint, "{what}: {}", error.message);
-                Ok(None)
+                let refusal = Diagnostic::new(Code::SinkNotFenced, format!("{what}: {}", error.message)).hint(hint);
+                session.run.report_unfenced(refusal, self.is_exactly_once).map(|()| None)
             }
             checked => checked.map(|()| Some(stamps)),
         }
@@ -283,9 +283,9 @@ impl KafkaSink {
                     let stamps = self.checked_stamps(session)?;
                     return Ok(Delivery::Fenced(Arc::new(Transactions::spawn(session, fence, stamps, sender)?)));
                 }
-                Err(warning) => {
+                Err(refusal) => {
                     self.check_unstamped(&session.run)?;
-                    tracing::warn!(sink = self.table, code = %warning.code, hint = warning.hint.as_deref(), "{}", warning.message);
+                    session.run.report_unfenced(refusal, false)?;
                 }
             }
         }

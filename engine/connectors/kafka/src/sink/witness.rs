@@ -122,10 +122,19 @@ impl Witness {
 
     /// Whether any partition has offsets.
     pub fn has_records(&self) -> Result<bool> {
-        let (client, isolation) = (self.client(Isolation::Uncommitted)?, Isolation::Uncommitted);
+        let (all, isolation) = (self.partitions()?, Isolation::Uncommitted);
+        Ok(self.offsets(isolation, Offset::Beginning, all.iter().copied())? != self.ends(isolation, all.into_iter())?)
+    }
+
+    /// Whether any record has this timestamp or a later one.
+    pub fn has_records_since(&self, time_ms: i64) -> Result<bool> {
+        Ok(!self.offsets(Isolation::Uncommitted, Offset::Offset(time_ms), self.partitions()?.into_iter())?.is_empty())
+    }
+
+    fn partitions(&self) -> Result<Vec<i32>> {
+        let client = self.client(Isolation::Uncommitted)?;
         let metadata = client.consumer.fetch_metadata(Some(&self.address.topic), REQUEST).map_err(|e| self.failed(client, &e))?;
-        let all = || metadata.topics().iter().flat_map(MetadataTopic::partitions).map(MetadataPartition::id);
-        Ok(self.offsets(isolation, Offset::Beginning, all())? != self.ends(isolation, all())?)
+        Ok(metadata.topics().iter().flat_map(MetadataTopic::partitions).map(MetadataPartition::id).collect())
     }
 
     pub fn ends(&self, isolation: Isolation, partitions: impl Iterator<Item = i32>) -> Result<Ends> {

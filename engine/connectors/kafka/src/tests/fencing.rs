@@ -1,8 +1,10 @@
 //! An at-least-once sink beside an earlier run of itself.
 
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use rdkafka::admin::AdminOptions;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -10,11 +12,11 @@ use rdkafka::{Message, Offset};
 use tiderace_base::ids::{CoreId, Epoch};
 use tiderace_engine::plan::Planner;
 
-use super::broker::{Broker, SHARED, text};
+use super::broker::{Broker, SHARED, done, text};
 use super::exactly_once::{EARLIEST, ONCE};
 use super::proxy::Proxy;
 use super::*;
-use crate::connect::{ChangelogMode, Changes, CoreInit, JobRun, RowKind, RunCheckpoints, SinkRef};
+use crate::connect::{ChangelogMode, Changes, CoreInit, JobRun, RowKind, RunCheckpoints, SinkRef, WriteHistory};
 use crate::error::{Code, Result};
 
 const HEAD: &str = "o (k BIGINT, v BIGINT NOT NULL, PRIMARY KEY (k) NOT ENFORCED)";
@@ -219,4 +221,42 @@ fn brokers_that_refuse_transactions_still_get_the_records() {
     (1..3).for_each(|v| drop(write(&sink, &[(0, Some(v))]).unwrap()));
     let offsets = Vec::from_iter(SHARED.read("refused", 1).iter().map(Message::offset));
     assert_eq!(offsets, [0, 1], "no transaction has left a marker");
+}
+
+#[test]
+fn several_workers_start_only_with_a_fence_or_with_consent() {
+    SHARED.topic("unfenced-workers", 1);
+    let (refused, consent) = ("'properties.transaction.timeout.ms' = '3600000'", "'sink.fencing' = 'false'");
+    let start = |options: &[&str]| begun(&SHARED, "unfenced-workers", options, &run_of(0, 2, "a", 1));
+    let refusal = start(&[refused]).unwrap_err();
+    assert!(refusal.code == Code::SinkNotFenced && refusal.hint.as_ref().unwrap().contains(consent), "{refusal}");
+    write(&start(&[refused, consent]).unwrap(), &[(0, Some(1))]).unwrap();
+    assert_eq!(SHARED.values("unfenced-workers", 1), [row(0, 1)]);
+}
+
+#[test]
+fn an_older_copy_is_refused_after_the_stamps_have_expired() {
+    let (topic, volume) = ("expired-stamps", tempfile::tempdir().unwrap());
+    SHARED.topic(topic, 1);
+    let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+    let run = |table: &str, checkpoint_ms: i64| -> Result<()> {
+        let history = Arc::new(WriteHistory::new("a", (0, 1), Some((checkpoint_ms * 1000, 1)), Vec::new()));
+        let checkpoints = RunCheckpoints { folder: volume.path().join(table), version: 1, ..RunCheckpoints::default() };
+        let run = run_of(0, 1, "a", 1).with_checkpoints(checkpoints).with_write_history(history, true);
+        write(&begun(&SHARED, topic, &[], &run)?, &[(0, Some(1))])?;
+        let group = format!("tiderace-a-{topic}-written-0");
+        until(|| done(SHARED.admin.delete_groups(&[&group], &AdminOptions::new())).unwrap()[0].is_ok());
+        Ok(())
+    };
+    // The newest state resumes, however long the job was stopped.
+    (0..2).for_each(|_| run("own", now_ms()).unwrap());
+
+    let (producer, later_ms) = (SHARED.producer(), now_ms() + 50 * 60 * 1000);
+    producer.send(BaseRecord::to(topic).key("k").payload("v").timestamp(later_ms)).unwrap();
+    producer.flush(TEST_TIMEOUT).unwrap();
+    let refusal = run("own", now_ms()).unwrap_err();
+    assert!(refusal.code == Code::SinkFenced && refusal.message.contains("newer than the job's checkpoint"), "{refusal}");
+    run("own", later_ms).unwrap();
+    // A job of a release that kept no stamps may share the topic with other writers.
+    run("released", now_ms()).unwrap();
 }

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Generation;
 
 use super::FENCING;
@@ -39,12 +39,19 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Fences all earlier runs. Logs a warning if the database allows only a part of that, or none.
-    pub fn claim(connection: &mut Connection, target: &str, generation: &Generation, stop: &Stop) -> PgResult<Option<Self>> {
+    /// Fences all earlier runs. Calls `unfenced` if the database allows only a part of that, or none.
+    pub fn claim(
+        connection: &mut Connection,
+        target: &str,
+        generation: &Generation,
+        stop: &Stop,
+        unfenced: &dyn Fn(Diagnostic) -> Result<()>,
+    ) -> PgResult<Option<Self>> {
         let table = table_beside(connection, target, TABLE)?;
-        let warn = |cause: String, remedy: String| {
+        let report = |cause: String, remedy: String| {
+            let message = format!("late writes of an earlier run may replace newer rows in {target}: {cause}");
             let hint = format!("{remedy}; or accept the risk with '{FENCING}' = 'false'");
-            tracing::warn!(code = %Code::SinkNotFenced, hint, "late writes of an earlier run may replace newer rows in {target}: {cause}");
+            unfenced(Diagnostic::new(Code::SinkNotFenced, message).hint(hint))
         };
         let mut this = Self {
             id: format!("{}, {}", literal(&generation.job), literal(target)),
@@ -55,14 +62,14 @@ impl Fence {
         match refusal(connection, |connection| this.store(connection, &table, generation))? {
             None => this.table = Some(table),
             Some(cause) => {
-                warn(
+                report(
                     cause,
                     format!("run CREATE TABLE IF NOT EXISTS {table} ({COLUMNS}), and grant SELECT, INSERT, UPDATE on it"),
-                );
+                )?;
             }
         }
         let Some(cause) = refusal(connection, |connection| this.evict(connection, target, stop))? else { return Ok(Some(this)) };
-        warn(cause, "grant EXECUTE on the advisory lock functions".to_owned());
+        report(cause, "grant EXECUTE on the advisory lock functions".to_owned())?;
         Ok(None)
     }
 

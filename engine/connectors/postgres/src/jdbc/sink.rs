@@ -222,11 +222,12 @@ impl JdbcSink {
         };
         // This check only spares a job that is still running. The one after the fence decides.
         check(&mut connection)?;
+        let unfenced = |refusal| run.report_unfenced(refusal, checkpoints.is_some());
         // Before any write, as a transaction of an earlier run may hold locks.
         let fence = match run.generation().filter(|_| settings.is_fenced) {
             // A sink that has changed to exactly-once delivery still fences its earlier runs.
             Some(generation) if checkpoints.is_none() || Fence::was_claimed(&mut connection, &target.table, generation)? => {
-                Fence::claim(&mut connection, &target.table, generation, &stop)?
+                Fence::claim(&mut connection, &target.table, generation, &stop, &unfenced)?
             }
             _ => None,
         };
@@ -240,8 +241,9 @@ impl JdbcSink {
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
         let is_stamped = checkpoints.is_none() || run.has_updates() && run.worker() == 0;
-        let stamps =
-            history.filter(|_| is_stamped).map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history))?;
+        let stamps = history
+            .filter(|_| is_stamped)
+            .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
         let role = match checkpoints {
             None => Role::AtLeastOnce(fence),
             Some(checkpoints) if run.worker() == 0 => Role::Unclaimed(checkpoints.clone()),

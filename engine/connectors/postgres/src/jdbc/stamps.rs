@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tiderace_base::error::{Code, Result};
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{WriteHistory, WriteStamp};
 
 use super::FENCING;
@@ -41,8 +41,13 @@ impl Stamps {
         Ok(())
     }
 
-    /// Creates the table if needed. Logs a warning, and returns `None`, if the role may not use it.
-    pub fn open(connection: &mut Connection, target: &str, history: &Arc<WriteHistory>) -> PgResult<Option<Self>> {
+    /// Creates the table if needed. Calls `unfenced`, and returns `None`, if the role may not use it.
+    pub fn open(
+        connection: &mut Connection,
+        target: &str,
+        history: &Arc<WriteHistory>,
+        unfenced: &dyn Fn(Diagnostic) -> Result<()>,
+    ) -> PgResult<Option<Self>> {
         let this = Self { history: history.clone(), table: table_beside(connection, target, TABLE)?, target: target.to_owned() };
         let refused = refusal(connection, |connection| {
             create_once(connection, &this.table, COLUMNS)?;
@@ -54,7 +59,8 @@ impl Stamps {
              '{FENCING}' = 'false'",
             this.table
         );
-        tracing::warn!(code = %Code::SinkNotFenced, hint, "a start from a backup or savepoint may leave wrong rows in {target}: {cause}");
+        let message = format!("a start from a backup or savepoint may leave wrong rows in {target}: {cause}");
+        unfenced(Diagnostic::new(Code::SinkNotFenced, message).hint(hint))?;
         Ok(None)
     }
 

@@ -79,12 +79,35 @@ fn a_delayed_commit_brings_no_deleted_row_back_even_without_the_table() {
     // The role may not create the table; then it may not use the one that the owner has created.
     for (round, (options, rows)) in (0..).zip([(writer, "0"), (OWNER, "0"), (writer, "0"), (unfenced.as_str(), "1")]) {
         let proxy = Proxy::start(server.port as u16);
-        let old = begun(proxy.port, options, 0, 2 * round + 1).unwrap();
+        let alone = |port, run| {
+            let sink = planned(port, options);
+            sink.begin(&JobRun::default().with_generation(None, Some("job"), run)).map(|()| sink).unwrap()
+        };
+        let old = alone(proxy.port, 2 * round + 1);
         std::thread::scope(|scope| {
             proxy.hold("COMMIT\0", || drop(scope.spawn(|| write(&old, RowKind::Insert, 1))));
-            write(&begun(server.port as u16, options, 0, 2 * round + 2).unwrap(), RowKind::Delete, 1).unwrap();
+            write(&alone(server.port as u16, 2 * round + 2), RowKind::Delete, 1).unwrap();
             proxy.release();
         });
         assert_eq!(server.sql("SELECT count(*) FROM t"), rows, "{options}");
     }
+}
+
+#[test]
+fn several_workers_start_only_with_a_fence_or_with_consent() {
+    let server = Server::start();
+    server.sql(
+        "CREATE TABLE t (id int PRIMARY KEY, v int); REVOKE CREATE ON SCHEMA public FROM public;
+         CREATE ROLE writer LOGIN PASSWORD 'writer'; GRANT ALL ON t TO writer",
+    );
+    let (port, writer) = (server.port as u16, "'username' = 'writer', 'password' = 'writer'");
+    let refusal = begun(port, writer, 0, 1).unwrap_err();
+    assert_eq!(refusal.code, Code::SinkNotFenced);
+    let hint = refusal.hint.unwrap();
+    let (create, consent) =
+        (hint.strip_prefix("run ").unwrap().split_once(", and grant").unwrap().0, hint.rsplit_once("with ").unwrap().1);
+    write(&begun(port, &format!("{writer}, {consent}"), 0, 1).unwrap(), RowKind::Insert, 1).unwrap();
+    server.sql(&format!("{create}; GRANT SELECT, INSERT, UPDATE ON tiderace_fences TO writer"));
+    write(&begun(port, writer, 0, 2).unwrap(), RowKind::UpdateAfter, 2).unwrap();
+    assert_eq!(server.sql("SELECT v FROM t"), "2");
 }
