@@ -497,6 +497,7 @@ impl Host {
         let (connectors, silent, elapsed) = (job.connectors(), job.silent_sources(), self.began.elapsed());
         let mut facts = lock(&self.facts);
         let slots = facts.slots.taken();
+        facts.notices.checkpoint_wait = job.checkpoint_waits_for();
         facts.notices.observe(elapsed, &silent, &connectors, &slots);
         facts.notices.observe_rows(elapsed, rows_in);
         let sinks = connectors.into_iter().filter(|(kind, ..)| *kind == NodeKind::Sink);

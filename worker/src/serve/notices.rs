@@ -29,9 +29,11 @@ pub(crate) struct Notices {
     pub standing_still: Option<String>,
     /// The error of a start that is being retried.
     pub outage: Option<String>,
+    /// What the job's checkpoints wait for.
+    pub checkpoint_wait: Option<String>,
     /// By sink, the last warning of output that it has not found.
     pub missing_output: BTreeMap<String, String>,
-    /// By connector.
+    /// By who waits.
     waits: BTreeMap<String, Wait>,
     /// The rows that sources have read, and when that last changed.
     rows_in: (u64, Duration),
@@ -62,17 +64,17 @@ impl Notices {
 
     pub fn observe(&mut self, now: Duration, silent: &[SilentSource], connectors: &[ConnectorReport], slots: &[(String, Slot)]) {
         let mut before = std::mem::take(&mut self.waits);
-        for (kind, name, status) in connectors {
-            if let Some(what) = &status.waits_for {
-                let who = format!("{} `{name}`", kind_name(*kind));
-                let mut wait = before.remove(&who).unwrap_or_else(|| Wait { since: now, reason: what.clone(), confirmed: now });
-                if gist(&wait.reason) == gist(what) {
-                    wait.confirmed = now;
-                } else if now >= wait.confirmed + REASON_TIMEOUT {
-                    (wait.reason, wait.confirmed) = (what.clone(), now);
-                }
-                self.waits.insert(who, wait);
+        let of_connectors =
+            connectors.iter().map(|(kind, name, status)| (format!("{} `{name}`", kind_name(*kind)), &status.waits_for));
+        for (who, what) in of_connectors.chain([("a checkpoint".to_owned(), &self.checkpoint_wait)]) {
+            let Some(what) = what else { continue };
+            let mut wait = before.remove(&who).unwrap_or_else(|| Wait { since: now, reason: what.clone(), confirmed: now });
+            if gist(&wait.reason) == gist(what) {
+                wait.confirmed = now;
+            } else if now >= wait.confirmed + REASON_TIMEOUT {
+                (wait.reason, wait.confirmed) = (what.clone(), now);
             }
+            self.waits.insert(who, wait);
         }
         let held = silent.iter().filter(|one| one.time >= REPORT_AFTER).map(|one| (Notice::WATERMARK_HELD, held_text(one)));
         let waits = self.waits.iter().filter(|(_, wait)| now >= wait.since + REPORT_AFTER);

@@ -155,7 +155,7 @@ impl Coordinator {
             publisher: Publisher::new(tables, control.clone()),
             inherited: undo.inherited()?,
             undo,
-            remote: Remote::of(directory.path())?.map(Arc::new),
+            remote: Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new),
             control,
             sinks,
             committed: OnceLock::new(),

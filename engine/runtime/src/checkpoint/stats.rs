@@ -4,7 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::remote::Outage;
 use crate::connect::ConnectorStatus;
+
+/// A checkpoint that has taken this long counts as a wait.
+const SLOW_AFTER: Duration = Duration::from_secs(30);
 
 /// The checkpoints of one run, as one worker sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +39,7 @@ pub(crate) struct CheckpointMeter {
     measured: Mutex<Measured>,
     /// Outside the lock, as cores set it.
     longest_pause_us: AtomicU64,
+    pub(super) outage: Outage,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +87,12 @@ impl CheckpointMeter {
             status.waits_for = Some(status.waits_for.map_or_else(|| what.clone(), |own| format!("{own}, and so for {what}")));
         }
         status
+    }
+
+    /// See [`Job::checkpoint_waits_for`](crate::runtime::Job::checkpoint_waits_for).
+    pub(crate) fn waits_for(&self) -> Option<String> {
+        let is_slow = || self.lock().in_flight.is_some_and(|(since, _)| since.elapsed() >= SLOW_AFTER);
+        self.outage.get().or_else(|| is_slow().then(|| "its storage or for another worker".to_owned()))
     }
 
     pub(crate) fn stats(&self, is_aborted: bool) -> CheckpointStats {

@@ -332,6 +332,13 @@ impl Job {
         self.keeps_checkpoints.then(|| self.control.checkpoints.stats(self.control.is_aborted()))
     }
 
+    /// What holds up checkpoints: a bucket that doesn't answer, or the storage of one that takes long. The job stops reading when
+    /// the next one is due.
+    #[must_use]
+    pub fn checkpoint_waits_for(&self) -> Option<String> {
+        self.control.checkpoints.waits_for()
+    }
+
     /// The traffic with other workers since the start.
     #[must_use]
     pub fn network_stats(&self) -> NetworkStats {

@@ -244,3 +244,21 @@ fn a_worker_that_returns_to_a_finished_job_without_its_volume_is_finished_too() 
         assert_eq!(names.filter(|name| name.to_string_lossy().starts_with(".tiderace")).count(), 0);
     }
 }
+
+#[test]
+fn a_job_says_that_it_stands_still_while_its_bucket_is_down() {
+    let Some((s3, mut pods)) = pods_with_s3(1) else { return };
+    let mut job = JoinJob::new(&pods.root());
+    pods.set_job(&format!("{ON_S3} {}", job.sql()));
+    pods.start_all();
+    job.make_progress();
+    s3.run(r#""$0" stop"#);
+    job.feed();
+    let names_bucket = |why: &str| why.starts_with("a checkpoint is waiting for s3://tiderace/job");
+    pods.await_status(0, |status| status["standingStill"].as_str().is_some_and(names_bucket));
+    s3.run(r#""$0" start"#);
+    job.await_all_rows();
+    pods.await_status(0, |status| status["state"] == "Running" && status["standingStill"].is_null());
+    pods.terminate_all();
+    job.assert_output_of_one_process();
+}

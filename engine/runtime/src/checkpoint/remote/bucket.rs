@@ -4,6 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -42,6 +43,20 @@ pub(crate) fn check_local(location: &Path) -> Result<()> {
     }
 }
 
+/// Why requests to a bucket are being retried.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outage(Arc<Mutex<Option<String>>>);
+
+impl Outage {
+    pub(crate) fn get(&self) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, reason: Option<String>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+}
+
 /// The objects below a prefix.
 #[derive(Clone)]
 pub(crate) struct Bucket<'a> {
@@ -50,6 +65,7 @@ pub(crate) struct Bucket<'a> {
     /// The code of its errors.
     code: Code,
     say: Say<'a>,
+    outage: Outage,
 }
 
 impl fmt::Debug for Bucket<'_> {
@@ -70,7 +86,12 @@ impl<'a> Bucket<'a> {
     }
 
     pub(crate) fn of_store(url: &str, store: ObjectCheckpointStore, code: Code, say: Say<'a>) -> Self {
-        Self { url: url.to_owned(), store, code, say }
+        Self { url: url.to_owned(), store, code, say, outage: Outage::default() }
+    }
+
+    /// Records its outages in `outage`.
+    pub(crate) fn reporting_to(self, outage: Outage) -> Self {
+        Self { outage, ..self }
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -84,7 +105,7 @@ impl<'a> Bucket<'a> {
     /// The objects below a path of plain names.
     pub(crate) fn below(&self, path: &str) -> Self {
         let store = path.split('/').filter_map(FileName::new).fold(self.store.clone(), |store, name| store.folder(&name));
-        Self { url: format!("{}/{path}", self.url), store, ..*self }
+        Self { url: format!("{}/{path}", self.url), store, outage: self.outage.clone(), ..*self }
     }
 
     /// Like [`Self::list`], for the first request to a service: it gives up sooner.
@@ -189,8 +210,14 @@ impl<'a> Bucket<'a> {
         loop {
             let error = match request() {
                 Err(error @ CheckpointStoreError::Failed { is_transient: true, .. }) => error,
-                done => return done,
+                done => {
+                    if failing_since.is_some() {
+                        self.outage.set(None);
+                    }
+                    return done;
+                }
             };
+            self.outage.set(Some(format!("{}: cannot {error}", self.url)));
             let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
             if waited >= time_max {
                 return Err(error);

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tiderace_protocol::WORKERS_MAX;
 use tiderace_storage::{DirectoryStore, read_checkpoint};
 
+pub(crate) use self::bucket::Outage;
 pub use self::bucket::is_remote;
 pub use self::files::Say;
 pub use self::location::{LocalCopy, WorkingDirectory, location_of};
@@ -55,10 +56,10 @@ fn warn(text: &str) {
 
 impl Remote {
     /// `None` unless the volume is in a [`WorkingDirectory`] of a bucket.
-    pub(crate) fn of(path: &Path) -> Result<Option<Self>> {
+    pub(crate) fn of(path: &Path, outage: &Outage) -> Result<Option<Self>> {
         let Some(root) = path.ancestors().take(3).find(|root| cache::is_working_directory(root)) else { return Ok(None) };
         let session = Session::read(root)?;
-        let bucket = Bucket::open(&session.url, Code::CheckpointFailed, &warn)?;
+        let bucket = Bucket::open(&session.url, Code::CheckpointFailed, &warn)?.reporting_to(outage.clone());
         let worker = (0..WORKERS_MAX).find(|worker| path == root.join(volume(*worker)));
         let (volume, worker) = worker.map_or((PathBuf::new(), 0), |worker| (volume(worker).into(), worker));
         let mirror = |worker| Mirror::new(root, worker, Log::of(&bucket, worker));
