@@ -227,7 +227,7 @@ impl Comparison<'_> {
                 Class::Source => Decision::empty(Verdict::Dropped, "the table is no longer read, and its position is lost"),
                 Class::Values => continue,
                 _ if derivable.contains(&old.node) && is_replaced(old) => continue,
-                _ => Decision::empty(Verdict::Dropped, "the new plan has no operator of this kind with the same input and key"),
+                _ => Decision::empty(Verdict::Dropped, "it is in the old plan, and no new operator has its kind, input and key"),
             };
             verdicts.push(OperatorVerdict { statement: None, ..verdict(self.old, old, &old.id, &decision) });
         }
