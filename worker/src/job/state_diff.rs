@@ -1,6 +1,7 @@
 //! What a change of a job in a cluster does to its state, in the terms of the admin API.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use tiderace_crds::admin::v1::{OperatorChange, StateDiff, StateOutcome};
@@ -123,7 +124,10 @@ pub(crate) fn changes(verdicts: &[OperatorVerdict], secrets: &Secrets) -> Vec<Op
 
 /// The operators whose state is removed or left incomplete.
 pub(crate) fn dropped(verdicts: &[OperatorVerdict]) -> Vec<String> {
-    verdicts.iter().filter(|one| loses_state(one) && !one.is_inherited).take(OPERATORS_MAX).map(|one| cut(&one.name)).collect()
+    // An operator and its replacement may have one name.
+    let mut seen = BTreeSet::new();
+    let lost = verdicts.iter().filter(|one| loses_state(one) && !one.is_inherited && seen.insert(&one.name));
+    lost.take(OPERATORS_MAX).map(|one| cut(&one.name)).collect()
 }
 
 fn change(name: &str, verdict: Verdict, reason: &str, secrets: &Secrets) -> OperatorChange {

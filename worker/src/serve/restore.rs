@@ -471,7 +471,9 @@ impl Starting<'_> {
         if let Some(advice) = started.advice.as_ref().filter(|_| !started.is_committed) {
             started.message += &format!(". {advice}");
         } else if let Some(pin) = started.pin.as_ref().filter(|_| !started.dropped.is_empty() && !started.is_committed) {
-            started.message += &format!("; to get it back, restore pin:{pin} in mode Rewind");
+            // An ordered pin becomes the snapshot of that name, and is then released.
+            let source = if self.order.pin.is_some() { format!("the snapshot {pin}") } else { format!("pin:{pin}") };
+            started.message += &format!("; to get it back, restore {source} in mode Rewind");
         }
         started.message = self.secrets.redact(&started.message);
         let mut receipt = Receipt {

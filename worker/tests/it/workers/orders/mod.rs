@@ -301,6 +301,17 @@ fn state_is_dropped_only_with_consent_and_can_be_restored_from_its_pin() {
 }
 
 #[test]
+fn dropped_state_that_becomes_a_snapshot_is_named_as_one() {
+    let mut job = Deployment::new();
+    let mut numbers = Numbers::new(&job);
+    job.change(&numbers.sql(), (1, 1), "Keep");
+    numbers.make_progress();
+    job.drain();
+    job.launch(&numbers.sql_with_maximum(), (1, 1), json!({"state": "KeepOrEmpty", "pin": "upgrade"}));
+    assert_says(&job.commit(), "Empty", "restore the snapshot upgrade in mode Rewind");
+}
+
+#[test]
 fn without_a_mode_a_misfit_starts_empty_and_taking_it_back_finds_the_old_state() {
     let mut job = Deployment::new();
     let mut numbers = Numbers::new(&job);
