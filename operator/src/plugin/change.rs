@@ -6,7 +6,7 @@ use std::time::Duration;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use tiderace_crds::v1alpha1::{DesiredState, StreamingJob};
+use tiderace_crds::v1alpha1::{DesiredState, Phase, StreamingJob};
 use tiderace_crds::{FRESH_START_ANNOTATION, RESTART_ANNOTATION};
 
 use super::cli::{ChangeArgs, RestartArgs};
@@ -20,13 +20,14 @@ const GIT_MANAGERS: [&str; 4] = ["argocd", "kustomize-controller", "helm-control
 /// Stops a job.
 pub(crate) async fn suspend(session: &Session, arguments: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let patch = json!({"spec": {"state": "Suspended"}});
-    change(session, arguments, patch, "suspended", |job| job.spec.state == DesiredState::Suspended, out).await
+    change(session, arguments, patch, "suspended", Some(Phase::Suspended), |job| job.spec.state == DesiredState::Suspended, out)
+        .await
 }
 
 /// Starts a suspended job.
 pub(crate) async fn resume(session: &Session, arguments: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let patch = json!({"spec": {"state": "Running"}});
-    change(session, arguments, patch, "running", |job| job.spec.state == DesiredState::Running, out).await
+    change(session, arguments, patch, "running", Some(Phase::Running), |job| job.spec.state == DesiredState::Running, out).await
 }
 
 /// Restarts a job.
@@ -50,19 +51,21 @@ pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut 
         writeln!(out, "warning: the job's volumes are deleted and its input is read again, so output repeats")?;
         let patch = json!({"metadata": {"annotations": {FRESH_START_ANNOTATION: nonce}}});
         let acted = move |job: &StreamingJob| job.status.as_ref().is_some_and(|now| now.epoch > status.epoch);
-        return change(session, arguments, patch, "restarted with empty state", acted, out).await;
+        return change(session, arguments, patch, "restarted with empty state", Some(Phase::Running), acted, out).await;
     }
     let patch = json!({"metadata": {"annotations": {RESTART_ANNOTATION: nonce}}});
     let acted = move |job: &StreamingJob| job.status.as_ref().and_then(|s| s.restart_nonce.as_deref()) == Some(nonce.as_str());
-    change(session, arguments, patch, "restarted", acted, out).await
+    change(session, arguments, patch, "restarted", Some(Phase::Running), acted, out).await
 }
 
-/// Patches a job, and waits until it is ready or stalled.
+/// Patches a job, and waits until it is ready or stalled. A job that was rolled back stays stalled, so for it reaching `phase`
+/// counts as success.
 pub(super) async fn change(
     session: &Session,
     arguments: &ChangeArgs,
     patch: Value,
     word: &str,
+    phase: Option<Phase>,
     is_acted_on: impl Fn(&StreamingJob) -> bool,
     out: &mut dyn Write,
 ) -> anyhow::Result<Outcome> {
@@ -98,6 +101,11 @@ pub(super) async fn change(
             return Ok(Outcome::Done);
         }
         if let Some(stalled) = find("Stalled").filter(|_| is_seen) {
+            if stalled.reason == "RolledBack" && phase.is_some() && status.phase == phase {
+                writeln!(out, "note: the last change is still rolled back; run `kubectl tiderace status {name}` for details")?;
+                writeln!(out, "{namespace}/{name}: {word}")?;
+                return Ok(Outcome::Done);
+            }
             writeln!(out, "{namespace}/{name}: {}: {}", stalled.reason, stalled.message)?;
             return Ok(Outcome::Unhealthy);
         }

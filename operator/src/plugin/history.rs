@@ -66,6 +66,14 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
         && statements(session, &wanted.spec).await.ok().as_ref() != Some(&old_sql)
     {
         writeln!(out, "note: the ConfigMap {} has changed since, so the old SQL goes into spec.sql.inline", at.name)?;
+        // Applying a manifest doesn't remove a field that another client has set, and the API server refuses the two together.
+        let back = json!({"spec": {"sql": {"inline": null, "configMapKeyRef": at}}});
+        writeln!(
+            out,
+            "note: your manifest can't be applied until you have corrected the ConfigMap and run: kubectl -n {} patch sj {name} \
+             --type merge -p '{back}'",
+            session.namespace
+        )?;
         (wanted.spec.sql.inline, wanted.spec.sql.config_map_key_ref) = (Some(old_sql), None);
     }
     if wanted.spec.image.is_none() && status.deployed.as_ref().is_some_and(|deployed| deployed.image != entry.image) {
@@ -92,7 +100,7 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
     }
     let generation = session.job(name).await?.metadata.generation;
     anyhow::ensure!(generation == live.metadata.generation, "{name} was changed in the meantime: run the command again");
-    change(session, &arguments.change, patch, "rolled back", |_| true, out).await
+    change(session, &arguments.change, patch, "rolled back", None, |_| true, out).await
 }
 
 /// The named revision, or else the last one that was ready and that the manifest doesn't ask for. After a change that never

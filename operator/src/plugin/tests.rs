@@ -199,6 +199,22 @@ async fn resume_that_stalls_says_why() {
 }
 
 #[tokio::test]
+async fn a_job_that_was_rolled_back_is_resumed_if_it_runs() {
+    for (phase, expected) in [("Running", Outcome::Done), ("Pending", Outcome::Unhealthy)] {
+        let (session, _) = mock::session(move |_: &Call, _| {
+            let mut job = job();
+            job["status"]["phase"] = json!(phase);
+            job["status"]["conditions"] = json!([
+                {"type": "Stalled", "status": "True", "reason": "RolledBack", "message": "", "lastTransitionTime": "2026-11-21T18:59:30Z"},
+            ]);
+            object(&job)
+        });
+        let (outcome, text) = command(&session, &["resume", "orders"]).await;
+        assert_eq!(outcome.unwrap(), expected, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn restart_writes_the_annotation_and_refuses_a_suspended_job() {
     let (session, calls) = mock::session(|call: &Call, _| {
         let mut job = job();
