@@ -39,7 +39,9 @@ impl Context {
             return Ok(Check::Running(None));
         }
         let pods = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
-        let pods = pods.list(&ListParams::default().labels(&format!("batch.kubernetes.io/job-name={key}"))).await?;
+        let mut pods = pods.list(&ListParams::default().labels(&format!("batch.kubernetes.io/job-name={key}"))).await?;
+        // On a lost node, the pod of an earlier attempt outlives its Job.
+        pods.items.retain(|pod| is_owned_by(&pod.metadata, &uid_of(&found.metadata)));
         let has_ended = found
             .data
             .pointer("/status/conditions")
@@ -67,6 +69,10 @@ impl Context {
                     .unwrap_or("its pod no longer exists");
                 Check::Broken(format!("the plan check with {image} failed: {why}"))
             }
+            // A check writes nothing, so the next one need not wait until this one has ended.
+            None if pods.items.iter().any(|pod| pod.metadata.deletion_timestamp.is_some()) => Check::Broken(format!(
+                "the pod of the plan check with {image} was evicted or deleted; the check is started again"
+            )),
             None => return Ok(Check::Running(self.check_problem(job, &found, &pods.items, now).await?)),
         };
         self.cache.passes.set_check(&job.uid, &key, check.clone());

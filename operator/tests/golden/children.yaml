@@ -298,7 +298,7 @@ kind: Job
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: 845cee0c52df6204
+    tiderace.dev/rendered: f176d39e8deb74ac
   labels:
     app.kubernetes.io/component: check
     app.kubernetes.io/instance: orders
@@ -389,6 +389,15 @@ spec:
           type: RuntimeDefault
       serviceAccountName: orders
       terminationGracePeriodSeconds: 1
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 0
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 0
       volumes:
       - configMap:
           items:

@@ -237,6 +237,23 @@ async fn a_bad_change_is_rolled_back_with_its_state_and_its_size() {
 }
 
 #[tokio::test]
+async fn a_job_that_was_rolled_back_has_no_second_snapshot_and_can_be_suspended_and_resumed() {
+    let mut world =
+        running(json!({"upgrade": {"mode": "Savepoint", "rollback": "Automatic", "progressDeadlineSeconds": 20}})).await;
+    world.change(sql("SELECT fails GROUP BY a"));
+    until_stalled(&mut world, "RolledBack").await;
+    let before = world.server.names(SNAPSHOTS);
+    world.until("done", |server| job(server)["status"]["state"]["order"]["stage"] == "Done").await;
+    assert_eq!(world.server.names(SNAPSHOTS), before);
+    for state in ["Suspended", "Running"] {
+        world.change(json!({"state": state}));
+        world.until(state, |server| job(server)["status"]["phase"] == state).await;
+    }
+    assert_eq!(world.server.state().workers.running(), [(WorkerState::Running, FIRST)]);
+    assert_eq!((lineage(&world), &condition(&job(&world.server), "Stalled")["reason"]), (1, &json!("RolledBack")));
+}
+
+#[tokio::test]
 async fn a_change_that_has_committed_its_dropped_state_is_not_rolled_back() {
     let mut world = running(json!({"upgrade": {"rollback": "Automatic", "progressDeadlineSeconds": 20}})).await;
     let stable = status(&world)["stableRevision"].clone();
@@ -431,6 +448,40 @@ async fn donors_stay_until_the_first_checkpoint_and_volumes_with_output_for_good
 }
 
 #[tokio::test]
+async fn surplus_volumes_of_an_earlier_job_are_kept() {
+    let retained = |replicas: u32| json!({"sql": {"inline": FIRST}, "replicas": replicas, "storage": {"size": "1Gi"}});
+    let mut world = new_world();
+    apply(&mut world, retained(2)).await;
+    world.server.delete(JOBS, "orders");
+    world.until_gone().await;
+    apply(&mut world, retained(1)).await;
+    assert_eq!((lineage(&world), worker_claims(&world).len(), events(&world, "VolumesKept").len()), (1, 2, 1));
+}
+
+#[tokio::test]
+async fn a_check_on_a_lost_node_is_replaced() {
+    let mut world = running(json!({})).await;
+    world.change(json!({"image": "missing"}));
+    let check_pod = |server: &ApiServer| server.names("pods").into_iter().find(|name| name.ends_with("-x"));
+    world.until("it is checked", |server| check_pod(server).is_some()).await;
+    let name = check_pod(&world.server).unwrap();
+    let check =
+        |server: &ApiServer| server.get("jobs.batch", name.trim_end_matches("-x")).map(|job| job["metadata"]["uid"].clone());
+    let first = check(&world.server);
+
+    // Evicted, but no kubelet confirms its end.
+    let mut lost = world.server.get("pods", &name).unwrap();
+    (lost["metadata"]["name"], lost["metadata"]["finalizers"]) = (json!("lost"), json!(["example.com/no-kubelet"]));
+    world.server.state().put(&("pods".into(), "shop".into(), "lost".into()), lost, false);
+    world.server.delete("pods", "lost");
+    world.until("it is checked again", |server| check(server).is_some() && check(server) != first).await;
+    let second = check(&world.server);
+    world.passes(30).await;
+    assert!(world.server.get("pods", "lost").is_some());
+    assert_eq!((check(&world.server), &condition(&job(&world.server), "Ready")["reason"]), (second, &json!("ImagePullFailed")));
+}
+
+#[tokio::test]
 async fn a_scale_up_whose_pods_found_no_node_is_taken_back_without_them() {
     let mut world = running(mode("LastState")).await;
     world.change(json!({"replicas": 3}));
@@ -518,8 +569,12 @@ async fn with_checkpoints_in_a_bucket_a_lost_worker_is_hosted_and_comes_back() {
         (&json!("Running"), &json!("True"))
     );
 
+    // A check's pod would find no node either.
+    world.server.state().workers.no_room = true;
     world.change(sql(FITTING));
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
+    assert!(world.server.names("jobs.batch").is_empty());
+    world.server.state().workers.no_room = false;
     world.change(sql(FIRST));
 
     world.server.delete(CLAIMS, "work-orders-2");
@@ -529,9 +584,21 @@ async fn with_checkpoints_in_a_bucket_a_lost_worker_is_hosted_and_comes_back() {
     world.until("back", |server| condition(&job(server), "WorkerMissing").is_null()).await;
     world.until_ready("Running").await;
     assert_eq!((lineage(&world), &status(&world)["epoch"]), (1, &json!(1)));
+    assert_eq!((events(&world, "HostedBySurvivor").len(), events(&world, "StateReset").len()), (1, 0));
 
     apply(&mut world, json!({"replicas": 2})).await;
     assert_eq!(world.server.state().epochs, [1, 1, 1, 1, 2, 2], "a bucket needs no donors");
+}
+
+#[tokio::test]
+async fn workers_that_began_empty_and_outlive_another_report_no_lost_state() {
+    let mut world = running(json!({"replicas": 3})).await;
+    world.passes(30).await;
+    world.server.delete("pods", "orders-2");
+    world.until("it is counted", |server| job(server)["status"]["restarts"]["lastTime"].is_string()).await;
+    world.until_ready("Running").await;
+    assert_eq!(condition(&job(&world.server), "Running")["message"], "the job is running");
+    assert_eq!((lineage(&world), events(&world, "StateReset").len()), (1, 0));
 }
 
 #[tokio::test]

@@ -70,13 +70,16 @@ impl Pass<'_> {
             );
             return Verdict::Refused(Reason::new("StateWouldBeDropped", message));
         }
-        if let Some(pod) = self.stuck_pod() {
-            let message = format!(
-                "the change waits for the pod {pod}, which cannot be stopped while its node is unreachable: recover or delete the node"
-            );
-            return Verdict::Missing(Reason::new("WorkerUnavailable", message));
-        }
-        Verdict::Valid { revision, image }
+        self.unavailable_worker().map_or(Verdict::Valid { revision, image }, Verdict::Missing)
+    }
+
+    /// Why no change can begin, if a survivor does the work of a pod that cannot be stopped.
+    pub(super) fn unavailable_worker(&self) -> Option<Reason> {
+        let pod = self.stuck_pod()?;
+        let message = format!(
+            "the change waits for the pod {pod}, which cannot be stopped while its node is unreachable: recover or delete the node"
+        );
+        Some(Reason::new("WorkerUnavailable", message))
     }
 
     /// Why `image` could not read the checkpoint that the running workers will leave, if it could not.

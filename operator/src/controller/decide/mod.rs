@@ -323,6 +323,10 @@ impl Pass<'_> {
             }
         }
         if deployed.suspended {
+            let is_rolled_back = matches!(verdict, Verdict::Refused(problem) if problem.reason == "RolledBack");
+            if is_rolled_back && !self.is_rolled_back(&deployed.revision) && self.is_stored(&deployed.revision) {
+                return self.begin_deployed(OperationKind::Resume, Step::Stopping, "spec.state is Running", &deployed);
+            }
             return self.wait_for(verdict);
         }
         if self.is_state_lost() && self.wants_fresh_start() && !is_up {

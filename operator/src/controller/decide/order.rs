@@ -205,7 +205,9 @@ impl Pass<'_> {
         order.previous_revision.clone_from(&state.revision);
         order.previous_workers = state.volumes.filter(|_| obeys && !state.shared).unwrap_or(0);
         order.expects_state = has_state && order.restore.is_none() && !starts_empty;
-        if state.revision.is_some() && obeys && self.mode() == Some(UpgradeMode::Savepoint) {
+        // A change that is taken back before its first checkpoint has no state of its own to save.
+        let is_taken_back = self.returns_to(revision) && order.restore.is_none();
+        if state.revision.is_some() && obeys && !is_taken_back && self.mode() == Some(UpgradeMode::Savepoint) {
             order.snapshot = Some(names::snapshot(&self.job.name, "upgrade", &order.id));
         }
         if order.restore.is_some() {

@@ -79,11 +79,16 @@ impl Pass<'_> {
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
             return self.requeue(MISSING_MS);
         };
-        self.begin(OperationKind::Restart, Step::Draining, why);
         if let Some(deployed) = &mut self.status.deployed {
             // This is a new run, so its deadline restarts.
             deployed.was_ready = false;
         }
+        self.begin_deployed(OperationKind::Restart, Step::Draining, why, &deployed);
+    }
+
+    /// Begins an operation that starts the deployed revision in a new epoch, whatever the manifest asks for.
+    pub(super) fn begin_deployed(&mut self, kind: OperationKind, step: Step, why: &str, deployed: &Deployed) {
+        self.begin(kind, step, why);
         let epoch = self.status.epoch + 1;
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, epoch);
         self.forget_failures();

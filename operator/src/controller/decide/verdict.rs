@@ -85,6 +85,11 @@ impl Pass<'_> {
                 "the namespace is being deleted: no pods can be created in it",
             ));
         }
+        if let Some(problem) = self.unavailable_worker().filter(|_| !matches!(self.observed.check, Check::Done(_))) {
+            // A check's pod can be tied to the lost node, and would still be after that worker has moved.
+            self.actions.extend(self.status.checking.take().map(|_| Action::ForgetChecks));
+            return Verdict::Missing(problem);
+        }
         let key = format!("{revision} by {image}");
         match &self.observed.check {
             Check::None => {

@@ -8,6 +8,7 @@ use tiderace_crds::admin::v1::StartSource;
 use tiderace_crds::v1alpha1::{OperationKind, OutcomeKind, Phase, Step};
 
 use super::conditions::{Wanted, find, is_true, transition};
+use super::order::has_checkpoint;
 use super::state_lost::STATE_LOST;
 use super::verdict::Verdict;
 use super::{Event, Pass, Reason, WORKER_MISSING, Worker, starts_workers};
@@ -361,6 +362,10 @@ impl Pass<'_> {
     fn state_reset(&self) -> Option<String> {
         let (deployed, reported) = (self.status.deployed.as_ref()?, self.reported?);
         let at = self.status.restarts.as_ref()?.last_time.as_ref().filter(|at| at.0 > deployed.started_at.0)?;
+        if self.has_several() && has_checkpoint(&self.status) {
+            // The workers that outlived the failure still report their first start.
+            return None;
+        }
         let has_checkpoints = reported.checkpoints_completed.is_some();
         let is_empty = reported.started_from.as_ref().map_or(!has_checkpoints, |from| from.source == StartSource::Empty);
         let why = match (self.job.spec.storage.is_some() || reported.has_shared_checkpoints, has_checkpoints) {
@@ -447,6 +452,10 @@ impl Pass<'_> {
         }
         if let Some(missing) = find(new, WORKER_MISSING).filter(|_| !is_true(old, WORKER_MISSING)) {
             events.push(Event { is_warning: true, reason: WORKER_MISSING, message: missing.message.clone() });
+        }
+        let hosted = |conditions| find(conditions, WORKER_MISSING).filter(|missing| missing.reason == "HostedBySurvivor");
+        if let Some(missing) = hosted(new).filter(|_| hosted(old).is_none()) {
+            events.push(Event { is_warning: false, reason: "HostedBySurvivor", message: missing.message.clone() });
         }
         let resizes = |conditions| find(conditions, "Reconciling").is_some_and(|c| c.reason == "ResizingVolumes");
         if resizes(new) && !resizes(old) {

@@ -653,7 +653,8 @@ mod tests {
         assert_eq!((&metadata["labels"]["team"], &metadata["annotations"]["a"]), (&json!("shop"), &json!("b")));
         assert!(metadata["labels"]["tiderace.dev/job"].is_null(), "people look for workers by it");
         assert_eq!(pod["securityContext"]["runAsUser"], 1_000_650_000);
-        assert_eq!((&pod["schedulerName"], &pod["tolerations"]), (&json!("other"), &json!([{"key": "t"}])));
+        assert_eq!((&pod["schedulerName"], &pod["tolerations"][2]), (&json!("other"), &json!({"key": "t"})));
+        assert_eq!(pod["tolerations"][1]["tolerationSeconds"], 0, "it leaves a lost node at once");
         assert!(pod["initContainers"].is_null() && !pod["affinity"].is_null());
         let containers = pod["containers"].as_array().unwrap();
         assert_eq!((containers.len(), &containers[0]["imagePullPolicy"]), (1, &json!("Never")));

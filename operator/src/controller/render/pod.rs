@@ -27,6 +27,7 @@ const START_SECONDS: [u32; 2] = [300, 1800];
 const USER: u32 = 65532;
 
 const SAFE_TO_EVICT_ANNOTATION: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 /// The argument of `tiderace serve` with the number of workers.
 const WORKERS_FLAG: &str = "--workers";
@@ -332,6 +333,11 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         }
         pod.insert("restartPolicy".to_owned(), json!("Never"));
         pod.insert("terminationGracePeriodSeconds".to_owned(), json!(1));
+        // By default a pod stays on a lost node for five minutes.
+        let evicted =
+            LOST_NODE_TAINTS.map(|key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}));
+        let own = pod.get("tolerations").and_then(Value::as_array).into_iter().flatten().cloned();
+        pod.insert("tolerations".to_owned(), evicted.into_iter().chain(own).collect());
         pod.insert("containers".to_owned(), json!([container]));
         let volumes = json!([
             {"name": "job", "configMap": {"name": plan.revision, "items": job_files(plan.spec)}},
