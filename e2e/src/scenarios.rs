@@ -3,9 +3,11 @@
 use crate::runner::{SCENARIO_MAX, Scenario};
 use crate::wait::secs;
 
+mod autoscaler;
 mod changes;
 mod chaos;
 mod connectors;
+mod failover;
 mod faults;
 mod helm;
 mod kept;
@@ -102,7 +104,9 @@ pub const ALL: &[Scenario] = &[
     alone!(workers::worker_cut_off),
     // Its volumes tie four pods to their nodes, which other scenarios could fill.
     alone!(workers::state_lost),
-    alone!(state::lost_worker_fails_over),
+    alone!(autoscaler::autoscaler_rescales_with_state),
+    alone!(failover::lost_worker_fails_over),
+    alone!(failover::isolated_worker_fails_over),
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_volumes) },
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_s3) },
     alone!(helm::upgrade_restarts_no_worker),

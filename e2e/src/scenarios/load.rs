@@ -19,7 +19,7 @@ const CUSTOMERS: u64 = 50;
 const BURST: (u64, Duration) = (20, Duration::from_millis(50));
 
 /// By customer, the number of orders and the sum of their ids. A lost order and a repeated one do not cancel out.
-type Totals = BTreeMap<u64, (u64, u64)>;
+pub(super) type Totals = BTreeMap<u64, (u64, u64)>;
 
 /// The tables `orders`, which the load fills, and `totals`, which [`Load::check`] reads.
 pub(super) fn tables() -> String {
@@ -40,12 +40,17 @@ pub(super) struct Load {
 
 impl Load {
     pub fn start() -> Result<Self> {
+        Self::resume(Totals::new())
+    }
+
+    /// Continues after the orders of a load that has finished.
+    pub fn resume(mut totals: Totals) -> Result<Self> {
         let mut producer = Servers::command("write-keyed orders").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         let is_over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&is_over);
         let task = tokio::task::spawn_blocking(move || {
-            let (mut input, mut totals) = (producer.stdin.take().context("no stdin")?, Totals::new());
-            for id in (1..).take_while(|_| !seen.load(Ordering::Relaxed)) {
+            let mut input = producer.stdin.take().context("no stdin")?;
+            for id in (orders(&totals) + 1..).take_while(|_| !seen.load(Ordering::Relaxed)) {
                 let customer = id % CUSTOMERS;
                 // Keyed by id, so that every customer's orders are in all partitions and cross between workers.
                 writeln!(input, "{id}\t{}", json!({"id": id, "customer": customer}))?;
@@ -62,12 +67,16 @@ impl Load {
         Ok(Self { is_over, task })
     }
 
+    /// Ends the load, and returns the totals of all its orders.
+    pub async fn finish(mut self) -> Result<Totals> {
+        self.is_over.store(true, Ordering::Relaxed);
+        (&mut self.task).await?
+    }
+
     /// Ends the load, and compares the topic `totals`, as Kafka's own `read_committed` consumer sees it, with what was written.
     /// Returns the number of orders.
-    pub async fn check(mut self, servers: &Servers) -> Result<u64> {
-        self.is_over.store(true, Ordering::Relaxed);
-        let expected = (&mut self.task).await??;
-        let orders = |totals: &Totals| totals.values().map(|total| total.0).sum::<u64>();
+    pub async fn check(self, servers: &Servers) -> Result<u64> {
+        let expected = self.finish().await?;
         let found = until("the totals include the last order", RECOVERY, async || {
             let found = totals_of(&servers.run("dump totals", "").await?);
             if let Ok(found) = &found {
@@ -85,6 +94,11 @@ impl Drop for Load {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
+}
+
+/// The number of orders.
+pub(super) fn orders(totals: &Totals) -> u64 {
+    totals.values().map(|total| total.0).sum()
 }
 
 /// The last totals in the topic. A count that does not grow shows that output was repeated.

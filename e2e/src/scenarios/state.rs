@@ -24,7 +24,7 @@ const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// An image that passes the plan check and then cannot run the job.
 const BAD_IMAGE: &str = "localhost/tiderace:crashes";
 
-fn stateful(name: &str, sql: &str) -> Value {
+pub(super) fn stateful(name: &str, sql: &str) -> Value {
     let job = with(manifest(name, sql), "/storage", json!({"size": "1Gi", "retention": "Delete"}));
     with(with(job, "/upgrade/mode", json!("Savepoint")), "/config", json!({"checkpoint.interval": "1 s"}))
 }
@@ -57,7 +57,7 @@ async fn counts(job: &Job) -> Result<(u64, u64)> {
 }
 
 /// Waits until the job runs with a checkpoint of its latest change, and its snapshots are complete.
-async fn settled(job: &Job, source: &str) -> Result<Value> {
+pub(super) async fn settled(job: &Job, source: &str) -> Result<Value> {
     job.ready_within("Running", RECOVERY).await?;
     let job = job
         .until("has finished its change", RECOVERY, |job| {
@@ -119,7 +119,7 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
 }
 
 /// A running total, and a copy of the input, both exactly once.
-fn totals(filter: &str, in_s3: Option<&str>) -> Value {
+pub(super) fn totals(filter: &str, in_s3: Option<&str>) -> Value {
     let sql = format!(
         "{}
          CREATE TABLE copies (id BIGINT) WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'copies', 'format' = 'json',
@@ -128,8 +128,13 @@ fn totals(filter: &str, in_s3: Option<&str>) -> Value {
          INSERT INTO copies SELECT id FROM orders;",
         tables()
     );
+    under_load(&sql, in_s3)
+}
+
+/// The job `totals` on [`NODES`], with its checkpoints on volumes or in this folder of the bucket.
+pub(super) fn under_load(sql: &str, in_s3: Option<&str>) -> Value {
     let nodes = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": NODES}]}]);
-    let mut job = with(stateful("totals", &sql), "/resources/memory", json!("512Mi"));
+    let mut job = with(stateful("totals", sql), "/resources/memory", json!("512Mi"));
     let spec = &mut job["spec"];
     spec["snapshots"] = json!({"onDeletion": true, "keep": 2});
     spec["template"]["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"] =
@@ -143,7 +148,7 @@ fn totals(filter: &str, in_s3: Option<&str>) -> Value {
 }
 
 /// Starts the servers, and moves Tiderace's own pods off [`NODES`].
-async fn prepare(ns: &Namespace) -> Result<Servers> {
+pub(super) async fn prepare(ns: &Namespace) -> Result<Servers> {
     let (cluster, servers) = (ns.cluster(), Servers::start(ns).await?);
     servers.run("kafka topic copies 2", "").await?;
     let exports = servers.run("s3 start", "").await?;
@@ -168,10 +173,15 @@ async fn prepare(ns: &Namespace) -> Result<Servers> {
 }
 
 /// Waits until the pod has written more rows and completed another checkpoint.
-async fn flows(job: &Job, pod: &str) -> Result<()> {
+pub(super) async fn flows(job: &Job, pod: &str) -> Result<()> {
+    advances(job, pod, "tiderace_rows_out_total").await
+}
+
+/// Waits until the pod's metric `rows` has grown, and it has completed another checkpoint.
+pub(super) async fn advances(job: &Job, pod: &str, rows: &str) -> Result<()> {
     let read = async || {
         let pod = job.pods().await?.into_iter().find(|found| found.name_any() == pod).context("the pod is missing")?;
-        anyhow::Ok((metric(&pod, "tiderace_rows_out_total").await?, metric(&pod, "tiderace_checkpoint_version").await?))
+        anyhow::Ok((metric(&pod, rows).await?, metric(&pod, "tiderace_checkpoint_version").await?))
     };
     let before = until(format!("{pod} has metrics"), RECOVERY, &read).await?;
     until(format!("rows flow through {pod}"), RECOVERY, async || {
@@ -213,7 +223,7 @@ async fn load_bad_image(cluster: &Cluster) -> Result<()> {
 }
 
 /// Switches off the node of a worker while `meanwhile` runs, and then gives up its pod and its volume, as an administrator would.
-async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: impl Future<Output = Result<()>>) -> Result<()> {
+pub(super) async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: impl Future<Output = Result<()>>) -> Result<()> {
     let (cluster, claim) = (ns.cluster(), format!("work-{pod}"));
     let node = node_of(job.pods().await?.iter().find(|found| found.name_any() == pod).context("the pod is missing")?)?;
     cluster.run(&["node", "kill", &node]).await?;
@@ -232,7 +242,7 @@ async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: impl Future<
 }
 
 /// Ends the load. Every total must be right, and every order must be in the topic `copies` once.
-async fn check(load: Load, servers: &Servers) -> Result<()> {
+pub(super) async fn check(load: Load, servers: &Servers) -> Result<()> {
     let orders = load.check(servers).await?;
     let mut ids = until("the last order is copied", RECOVERY, async || {
         let id = |line: &str| serde_json::from_str::<Value>(line).ok()?["id"].as_u64();
@@ -324,33 +334,4 @@ pub async fn every_change_with_volumes(ns: Namespace) -> Result<()> {
 /// The same with checkpoints and snapshots in S3, where the job also survives the loss of a node with its volume.
 pub async fn every_change_with_s3(ns: Namespace) -> Result<()> {
     every_change(&ns, true).await
-}
-
-/// Two of three workers take over from one whose node is lost, and hand its part back to its replacement.
-pub async fn lost_worker_fails_over(ns: Namespace) -> Result<()> {
-    let servers = prepare(&ns).await?;
-    let load = Load::start()?;
-    let job = with(totals("", Some("failover")), "/replicas", json!(3));
-    let job = Job::apply(&ns, &with(job, "/snapshots/onDeletion", json!(false))).await?;
-    settled(&job, "Empty").await?;
-    flows(&job, "totals-0").await?;
-    let fails_over = async {
-        let began = Instant::now();
-        until("a survivor hosts the lost worker", RECOVERY, async || {
-            for pod in job.pods().await?.iter().take(2) {
-                if metric(pod, "tiderace_hosted_workers").await? > 0.0 {
-                    return Ok(());
-                }
-            }
-            anyhow::bail!("none does")
-        })
-        .await?;
-        flows(&job, "totals-0").await?;
-        println!("        rows flow again, with two more checkpoints: {:.1} s", began.elapsed().as_secs_f64());
-        Ok(())
-    };
-    lose_node(&ns, &job, "totals-2", fails_over).await?;
-    job.ready_within("Running", RECOVERY).await?;
-    check(load, &servers).await?;
-    delete(&job).await
 }
