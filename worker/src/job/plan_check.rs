@@ -9,7 +9,7 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
-use tiderace_engine::runtime::remote::is_remote;
+use tiderace_engine::runtime::remote::{check_sinks, is_remote};
 
 use crate::cli::args::CheckCommand;
 use crate::job::checkpoints;
@@ -74,6 +74,8 @@ fn check_file(
     };
     let directory = checkpoints::directory(&plan, workers, file.has_checkpoint_volume());
     checkpoints::check_allowed(file, directory.as_deref()).map_err(|error| vec![problem(&error, None)])?;
+    let of_sinks = directory.as_deref().map_or(Ok(()), |directory| check_sinks(&plan.graph, directory));
+    of_sinks.map_err(|error| vec![problem(&given.secrets.redact_diagnostic(error), None)])?;
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
     let warnings: Vec<_> =
         of_checkpoints.into_iter().chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
@@ -217,6 +219,27 @@ mod tests {
         assert!(good.plan_hash.as_ref().unwrap().starts_with("sha256:"));
         assert_eq!(reply(&format!("{SOURCE}-- a note\nSELECT a FROM t;")).plan_hash, good.plan_hash);
         assert_ne!(reply(&format!("{SOURCE}SELECT a + 1 FROM t;")).plan_hash, good.plan_hash);
+    }
+
+    #[cfg(all(feature = "kafka", feature = "postgres"))]
+    #[test]
+    fn a_sink_that_cannot_use_checkpoints_in_s3_is_refused_before_any_worker_stops() {
+        let kafka = "connector = 'upsert-kafka', topic = 'o', 'properties.bootstrap.servers' = '127.0.0.1:1', \
+                     'key.format' = 'json', 'value.format' = 'json'";
+        let jdbc = "connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:1/d', 'table-name' = 'o'";
+        for sink in [kafka, jdbc] {
+            for (directory, guarantee, is_valid) in
+                [("s3://b/j", "at-least-once", false), ("s3://b/j", "exactly-once", true), ("j", "at-least-once", true)]
+            {
+                let checked = reply(&format!(
+                    "SET 'checkpoint.directory' = '{directory}'; {SOURCE}
+                     CREATE TABLE o (a INT PRIMARY KEY NOT ENFORCED, n BIGINT) WITH ({sink}, 'sink.delivery-guarantee' = '{guarantee}');
+                     INSERT INTO o SELECT a, count(*) FROM t GROUP BY a;"
+                ));
+                assert_eq!(checked.valid, is_valid, "{checked:?}");
+                assert!(checked.errors.iter().all(|error| error.code == "TR-4005"), "{checked:?}");
+            }
+        }
     }
 
     #[test]

@@ -116,7 +116,11 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn checkpoint_obstacle(&self) -> Option<Diagnostic> {
         None
     }
-    /// Called next, if the job keeps checkpoints: `job` is its unique name, `run` counts its runs. Returns whether writers from
+    /// Whether it is known before the start that [`Self::begin_checkpoints`] returns `false`.
+    fn is_at_least_once(&self) -> bool {
+        false
+    }
+    /// Called after [`Self::begin`], if the job keeps checkpoints: `job` is its unique name, `run` counts its runs. Returns whether writers from
     /// now on publish rows only when they are [committed](Self::commit), so that each row appears exactly once despite crashes.
     /// `false`: rows after the last checkpoint are written again after a crash.
     fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {

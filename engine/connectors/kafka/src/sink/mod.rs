@@ -393,6 +393,10 @@ impl Sink for KafkaSink {
         }
     }
 
+    fn is_at_least_once(&self) -> bool {
+        !self.is_exactly_once
+    }
+
     fn begin_checkpoints(&self, _job: &str, run: u64) -> Result<bool> {
         self.with_committer(|committer| committer.begin_run(run))?;
         Ok(self.is_exactly_once)

@@ -307,6 +307,10 @@ impl Sink for JdbcSink {
         Ok(())
     }
 
+    fn is_at_least_once(&self) -> bool {
+        self.settings.is_exactly_once == Some(false)
+    }
+
     fn begin_checkpoints(&self, _job: &str, number: u64) -> Result<bool> {
         self.with_run(|run| {
             if let Role::Unclaimed(checkpoints) = &run.role {

@@ -33,7 +33,9 @@ use self::log::Log;
 use self::mirror::{Mirror, is_piece, volume};
 use super::core::tables_failed;
 use super::directory::{JOB_FILE, TABLE_PREFIX, failed, manifest_name, newest, note_name};
+use crate::cores::undo::needs_undo_log;
 use crate::error::{Code, Diagnostic, Result};
+use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::CoreId;
 
 /// One worker's connection to the bucket, for one run. After an error the run must end.
@@ -52,6 +54,24 @@ pub(crate) struct Remote {
 
 fn warn(text: &str) {
     tracing::warn!("{text}");
+}
+
+/// Fails if a job with checkpoints at `location` would be refused at its start because of a sink. Connects to nothing.
+pub fn check_sinks(graph: &Graph, location: &Path) -> Result<()> {
+    let is_refused =
+        |node: &&NodeSpec| matches!(&node.role, Role::Sink(spec) if spec.sink.is_at_least_once() && needs_undo_log(spec));
+    let refused = graph.nodes.iter().find(is_refused).filter(|_| is_remote(location));
+    refused.map_or(Ok(()), |node| Err(no_undo_log(&node.name, location)))
+}
+
+/// The refusal of a sink that needs an undo log, which would have to be uploaded before each write.
+fn no_undo_log(sink: &str, location: &Path) -> Diagnostic {
+    let message = format!(
+        "sink `{sink}` updates rows at least once, which needs a checkpoint directory on a disk, not {}",
+        location.display()
+    );
+    Diagnostic::new(Code::CheckpointUnsupported, message)
+        .hint("set the table's 'sink.delivery-guarantee' = 'exactly-once', or keep the checkpoints in a folder")
 }
 
 impl Remote {
@@ -127,14 +147,9 @@ impl Remote {
         Ok(())
     }
 
-    /// The refusal of a sink that needs an undo log, which would have to be uploaded before each write.
+    /// See [`no_undo_log`].
     pub(crate) fn no_undo_log(&self, sink: &str) -> Diagnostic {
-        let message = format!(
-            "sink `{sink}` updates rows at least once, which needs a checkpoint directory on a disk, not {}",
-            self.session.url.display()
-        );
-        Diagnostic::new(Code::CheckpointUnsupported, message)
-            .hint("set the table's 'sink.delivery-guarantee' = 'exactly-once', or keep the checkpoints in a folder")
+        no_undo_log(sink, &self.session.url)
     }
 
     fn check_not_lost(&self) -> Result<()> {
