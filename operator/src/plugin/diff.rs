@@ -85,6 +85,11 @@ pub(super) async fn assess(
         writeln!(out, "{name}: this image cannot read the job's checkpoints, which have format {format}")?;
         return Ok((Outcome::Unhealthy, revision));
     }
+    // A change moves such a job to the operator's default image, which only the operator knows.
+    anyhow::ensure!(
+        reply.checkpoint_format.is_some() || owner.is_none() || planning.image.is_some() || wanted.spec.image.is_some(),
+        "{name} runs an image of version 0.1, which cannot compare state: pass the operator's default image with --image"
+    );
     if let Some(diff) = reply.state.as_ref().filter(|diff| !diff.operators.is_empty()) {
         let mut rows = vec![["OPERATOR", "VERDICT", "REASON"].map(str::to_owned).to_vec()];
         rows.extend(diff.operators.iter().map(|change| vec![change.name.clone(), change.verdict.clone(), change.reason.clone()]));

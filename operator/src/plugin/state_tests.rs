@@ -30,7 +30,7 @@ fn live_spec() -> Value {
     spec
 }
 
-/// A job that has run two revisions, and whose planning pods find `outcome`.
+/// A job that has run two revisions, and whose planning pods find `outcome`. With `format` 0 all is of version 0.1.
 fn session(outcome: &'static str, format: u32) -> (Session, Calls) {
     let mut live = job();
     let entry = |spec: &Value, at: &str| {
@@ -48,10 +48,14 @@ fn session(outcome: &'static str, format: u32) -> (Session, Calls) {
         "resumedFrom": {"source": "Checkpoint", "message": "resumed from checkpoint 7", "epoch": 12, "at": "2026-11-21T18:57:00Z"},
     });
     let verdict = json!({"name": "group-aggregate.1", "verdict": if outcome == "Kept" { "keep" } else { "dropped" }});
-    let reply = json!({
+    let mut reply = json!({
         "valid": true, "engineVersion": "0.1.0", "planHash": "sha256:1", "checkpointFormat": format,
         "state": {"outcome": outcome, "operators": [verdict]},
     });
+    if format == 0 {
+        live["status"]["state"]["checkpointFormat"].take();
+        reply = json!({"valid": true, "engineVersion": "0.1.0", "planHash": "sha256:1"});
+    }
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": []}, "status": {"phase": "Succeeded"}});
     mock::session(move |call: &Call, before| match (call.method.as_str(), call.path.split('?').next()?) {
         ("POST", _) => Some((201, call.body.to_string())),
@@ -108,6 +112,17 @@ async fn diff_fails_until_the_manifest_names_the_revision_that_drops_state() {
     assert_eq!(diff(&session, &wanted).await.0, Outcome::DropsState);
     wanted["upgrade"] = json!({"allowDroppedState": revision(&applied)});
     assert_eq!(diff(&session, &wanted).await.0, Outcome::Done);
+}
+
+#[tokio::test]
+async fn diff_gives_no_verdict_with_an_old_image_that_the_change_would_replace() {
+    let ((session, _), file) = (session("Kept", 0), tempfile::NamedTempFile::new().unwrap());
+    let mut wanted = spec("SELECT 3");
+    std::fs::write(&file, manifest(&wanted).to_string()).unwrap();
+    let error = command(&session, &["diff", "-f", file.path().to_str().unwrap()]).await.0.unwrap_err();
+    assert!(error.to_string().contains("--image"), "{error}");
+    wanted["image"] = json!("example/tiderace:1");
+    assert_eq!(diff(&session, &wanted).await.0, Outcome::DropsState);
 }
 
 #[tokio::test]
