@@ -54,6 +54,8 @@ pub struct Measurements {
     pub resync_writes: f64,
     /// Duration of that reconciliation.
     pub resync_s: f64,
+    /// Resident memory of the restarted operator after it, MiB.
+    pub(crate) resync_memory_mib: f64,
     /// From a change of a job until the operator has observed it, milliseconds, the median and the worst of twenty.
     pub reaction_ms: (u128, u128),
 }
@@ -107,6 +109,7 @@ pub async fn run(jobs: usize) -> Result<Measurements> {
     println!("  writes, steady          {:8.2} a second, the Lease's included", measurements.steady_writes_per_s);
     println!("  writes of a resync      {:8.0}", measurements.resync_writes);
     println!("  resync                  {:8.1} s", measurements.resync_s);
+    println!("  memory after it         {:8.1} MiB", measurements.resync_memory_mib);
     println!("  a change is seen after  {:8} ms, at worst {} ms", measurements.reaction_ms.0, measurements.reaction_ms.1);
     Ok(measurements)
 }
@@ -159,7 +162,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
 
         // On startup, the operator reconciles every job.
         drop(operator);
-        let _operator = start_operator(cluster).await?;
+        let operator = start_operator(cluster).await?;
         let start = Instant::now();
         until("the new operator has reconciled every job", secs(180), async || {
             let passes = metric_sum("tiderace_operator_reconcile_total", "StreamingJob").await?;
@@ -177,6 +180,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
             steady_writes_per_s,
             resync_writes,
             resync_s,
+            resync_memory_mib: operator.usage()?.1 / f64::from(1 << 20),
             reaction_ms,
         })
     }

@@ -40,6 +40,8 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The limit on passes that are running or waiting for a permit; further jobs wait in no particular order.
 const PASSES_MAX: u16 = 10_000;
+/// Objects per page of a watch's first list, which bounds its memory.
+const PAGE_SIZE: u32 = 100;
 
 /// 0.5 s, doubled with each failure in a row up to 4 s.
 pub(crate) struct WatchBackoff {
@@ -86,10 +88,11 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         job.data = serde_json::Value::Null;
     };
     let is_listed = Arc::new(AtomicBool::new(false));
-    let watched = watcher(api, watcher::Config::default().any_semantic())
-        .backoff(watch_backoff())
-        .modify(slim)
-        .inspect_ok(forget_deleted(Arc::clone(&context), namespace.clone(), Arc::clone(&is_listed)));
+    let watched = watcher(api, paged()).backoff(watch_backoff()).modify(slim).inspect_ok(forget_deleted(
+        Arc::clone(&context),
+        namespace.clone(),
+        Arc::clone(&is_listed),
+    ));
     let changed =
         predicates::generation.combine(predicates::finalizers).combine(predicates::annotations).combine(predicates::labels);
     let marking = Arc::clone(&context);
@@ -114,7 +117,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     controller =
         controller.watches_stream(changes::<Service>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
     controller = controller.watches_stream(
-        without_errors(watch_all::<ConfigMap>(&client, namespace.as_deref(), watcher::Config::default())),
+        without_errors(watch_all::<ConfigMap>(&client, namespace.as_deref(), paged())),
         jobs_of_input(&resource, &context, |context, namespace, name, version| {
             context.cache.watches.mark_config_map_changed(namespace, name, version)
         }),
@@ -125,7 +128,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     );
     // Watch the job's otherwise static objects, so that an external deletion is repaired at once.
     controller = controller.watches_stream(
-        without_errors(watch_all::<Secret>(&client, namespace.as_deref(), watcher::Config::default())),
+        without_errors(watch_all::<Secret>(&client, namespace.as_deref(), paged())),
         jobs_of_input(&resource, &context, |context, namespace, name, _| {
             context.cache.watches.mark_secret_changed(namespace, name)
         }),
@@ -188,6 +191,11 @@ async fn own_task(pass: impl Future<Output = Result<Action, ReconcileError>> + S
     }
 }
 
+/// The configuration of every watch. It asks for the newest version, because the API server answers for any version in one page.
+pub(crate) fn paged() -> watcher::Config {
+    watcher::Config::default().page_size(PAGE_SIZE)
+}
+
 pub(crate) fn dynamic_api(client: &Client, namespace: Option<&str>, resource: &ApiResource) -> Api<DynamicObject> {
     match namespace {
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, resource),
@@ -209,11 +217,7 @@ where
         + DeserializeOwned
         + 'static,
 {
-    without_errors(watch_all(
-        client,
-        namespace,
-        watcher::Config::default().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}")),
-    ))
+    without_errors(watch_all(client, namespace, paged().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"))))
 }
 
 /// Metadata of objects of a kind that changed; none of it is kept.
@@ -258,7 +262,7 @@ fn pod_monitors(
             Some(namespace) => Api::namespaced_with(client, namespace, &kind),
             None => Api::all_with(client, &kind),
         };
-        let config = watcher::Config::default().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"));
+        let config = paged().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"));
         without_errors(watcher(api, config).backoff(watch_backoff()).touched_objects())
     })
     .flatten()

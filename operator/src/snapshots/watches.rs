@@ -18,19 +18,16 @@ use super::{reconcile_schedule, reconcile_snapshot};
 use crate::controller::context::{Context, resource};
 use crate::controller::reconcile::ReconcileError;
 use crate::controller::render::names::{API_VERSION, JOB_LABEL};
-use crate::controller::watches::{dynamic_api, watch_backoff, without_errors};
+use crate::controller::watches::{dynamic_api, paged, watch_backoff, without_errors};
 
 /// How many passes of each controller run concurrently.
 const CONCURRENCY: u16 = 4;
-/// Objects per page of the first list, which bounds its memory.
-const PAGE_SIZE: u32 = 100;
 /// The requeue delays after a write that lost a race, and after any other error.
 const CONFLICT_WAIT: Duration = Duration::from_millis(500);
 const ERROR_WAIT: Duration = Duration::from_secs(5);
 
 /// Reconciles the snapshots of one namespace, or of all, until `stop`.
 pub async fn run(client: Client, namespace: Option<String>, context: Arc<Context>, stop: CancellationToken) {
-    let config = || watcher::Config::default().any_semantic().page_size(PAGE_SIZE);
     // A pass reads its object itself, so the caches keep only what selects a pass.
     let watch = |kind: &str, config: watcher::Config, keep: fn(&Value) -> Value| {
         let api = dynamic_api(&client, namespace.as_deref(), &resource(API_VERSION, kind));
@@ -44,7 +41,7 @@ pub async fn run(client: Client, namespace: Option<String>, context: Arc<Context
     let kind = resource(API_VERSION, KIND);
     let writer = Writer::new(kind.clone());
     let reader = writer.as_reader();
-    let changed = reflector(writer, watch(KIND, config(), |_| Value::Null))
+    let changed = reflector(writer, watch(KIND, paged(), |_| Value::Null))
         .touched_objects()
         .predicate_filter(predicates::generation.combine(predicates::finalizers), Default::default());
     let snapshots = Controller::for_stream_with(without_errors(changed), reader, kind.clone())
@@ -56,11 +53,11 @@ pub async fn run(client: Client, namespace: Option<String>, context: Arc<Context
     let job_kind = resource(API_VERSION, "StreamingJob");
     let writer = Writer::new(job_kind.clone());
     let reader = writer.as_reader();
-    let with_settings = reflector(writer, watch("StreamingJob", config(), |job| json!(job["spec"]["snapshots"].is_object())))
+    let with_settings = reflector(writer, watch("StreamingJob", paged(), |job| json!(job["spec"]["snapshots"].is_object())))
         .applied_objects()
         .predicate_filter(predicates::generation, Default::default())
         .try_filter(|job| std::future::ready(job.data == true));
-    let automatic = watch(KIND, config().labels(TRIGGER_LABEL), |snapshot| snapshot["status"]["completedAt"].clone())
+    let automatic = watch(KIND, paged().labels(TRIGGER_LABEL), |snapshot| snapshot["status"]["completedAt"].clone())
         .applied_objects()
         .try_filter(|snapshot| std::future::ready(!snapshot.data.is_null()));
     let owner_kind = job_kind.clone();
