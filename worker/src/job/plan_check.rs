@@ -226,7 +226,7 @@ mod tests {
     fn a_sink_that_cannot_use_checkpoints_in_s3_is_refused_before_any_worker_stops() {
         let kafka = "connector = 'upsert-kafka', topic = 'o', 'properties.bootstrap.servers' = '127.0.0.1:1', \
                      'key.format' = 'json', 'value.format' = 'json'";
-        let jdbc = "connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:1/d', 'table-name' = 'o'";
+        let jdbc = "connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:1/d', username = 'u', 'table-name' = 'o'";
         for sink in [kafka, jdbc] {
             for (directory, guarantee, is_valid) in
                 [("s3://b/j", "at-least-once", false), ("s3://b/j", "exactly-once", true), ("j", "at-least-once", true)]
