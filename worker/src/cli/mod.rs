@@ -112,6 +112,10 @@ impl Console {
         }
         match self.plan(&arguments.check.job, false) {
             Ok((file, plan)) => {
+                let given = Given::to_plan(&arguments.check.job, &file);
+                if let Err(error) = given.and_then(|given| plan_check::check_sinks(&plan, &file, &given)) {
+                    return self.refuse_alone(error);
+                }
                 plan_check::notes(&plan, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");

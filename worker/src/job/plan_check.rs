@@ -9,7 +9,7 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
-use tiderace_engine::runtime::remote::{check_sinks, is_remote};
+use tiderace_engine::runtime::remote::{self, is_remote};
 
 use crate::cli::args::CheckCommand;
 use crate::job::checkpoints;
@@ -74,8 +74,7 @@ fn check_file(
     };
     let directory = checkpoints::directory(&plan, workers, file.has_checkpoint_volume());
     checkpoints::check_allowed(file, directory.as_deref()).map_err(|error| vec![problem(&error, None)])?;
-    let of_sinks = directory.as_deref().map_or(Ok(()), |directory| check_sinks(&plan.graph, directory));
-    of_sinks.map_err(|error| vec![problem(&given.secrets.redact_diagnostic(error), None)])?;
+    check_sinks(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
     let warnings: Vec<_> =
         of_checkpoints.into_iter().chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
@@ -84,6 +83,13 @@ fn check_file(
     reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
     (reply.state, reply.checkpoint_format, reply.has_checkpoints) = (state, Some(CHECKPOINT_FORMAT), Some(directory.is_some()));
     Ok(reply)
+}
+
+/// Fails if a sink cannot work with the job's checkpoint directory.
+pub(crate) fn check_sinks(plan: &JobPlan, file: &JobFile, given: &Given) -> Result<(), Diagnostic> {
+    let directory = checkpoints::directory(plan, file.replicas, file.has_checkpoint_volume());
+    let checked = directory.map_or(Ok(()), |directory| remote::check_sinks(&plan.graph, &directory));
+    checked.map_err(|error| given.secrets.redact_diagnostic(error))
 }
 
 /// The warning for a job whose state doesn't outlive its pod, although it has a volume or checkpoints.

@@ -262,6 +262,11 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
         ),
     );
     site.start("run keyed.sql --cores 1 --checkpoint-dir s3://tiderace/keyed").fails_with(&["TR-4005", "counts", "exactly-once"]);
+    site.start("check keyed.sql --set checkpoint.directory=s3://tiderace/keyed").fails_with(&[
+        "TR-4005",
+        "counts",
+        "exactly-once",
+    ]);
 }
 
 #[cfg(feature = "kafka")]
