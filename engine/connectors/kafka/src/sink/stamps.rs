@@ -16,7 +16,7 @@ use crate::error::Result;
 use crate::table_files;
 
 const LAYOUT: &str = "tiderace-written-1";
-/// Exists once a run has kept stamps. Holds the time at which the last such run began to, in ms, and the topic.
+/// Exists once a run has kept stamps. Holds the time of the last such run's first stamp, in ms, and the topic.
 const FILE: &str = "stamped-1";
 /// How much later than its checkpoint a job's own record may be: the longest transaction that brokers allow by default, and some
 /// difference between clocks.
