@@ -131,3 +131,38 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
     assert_eq!(visible(&folder.join("out")), out);
     true
 }
+
+#[test]
+fn a_skipped_record_does_not_excuse_a_shortened_file() {
+    const LINES: usize = 500_000;
+    let folder = tempfile::tempdir().unwrap();
+    let (input, directory) = (folder.path().join("in.csv"), folder.path().join("checkpoints").display().to_string());
+    let write = |last: &str| std::fs::write(&input, "bad\n".to_owned() + &"1\n".repeat(LINES) + last).unwrap();
+    let sql = |options: &str| {
+        format!(
+            "SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '10 ms';
+             CREATE TABLE t (n BIGINT) WITH (connector = 'filesystem', path = '{}', format = 'csv', on_error = 'skip'{options});
+             CREATE TABLE strict (n BIGINT) WITH (connector = 'datagen', 'number-of-rows' = '0');
+             CREATE MATERIALIZED VIEW v AS
+               SELECT n, count(*) / min(n) AS total FROM (SELECT n FROM t UNION ALL SELECT n FROM strict) GROUP BY n;",
+            input.display()
+        )
+    };
+    let start = |options: &str| {
+        let arguments = ["run", "-", "--cores", "1", "--checkpoint-dir", &directory, "--query", "SELECT total FROM v"];
+        crate::tiderace_with(&arguments, &sql(options))
+    };
+    // Because of `strict`, the division stops the job at the last line, so each of its checkpoints has unread rows.
+    write("0\n");
+    let deadline = Instant::now() + PATIENCE;
+    while newest(folder.path()) == 0 {
+        let stopped = start("");
+        assert!(stopped.exit == 3 && stopped.notes.contains("TR-2002") && Instant::now() < deadline, "{}", stopped.notes);
+    }
+    write("");
+    let refused = start("");
+    assert!(refused.exit != 0 && refused.notes.contains("unread rows may be lost"), "{}", refused.notes);
+    let resumed = start(", 'source.allow-shorter-files' = 'true'");
+    assert!(resumed.exit == 0 && resumed.rows.contains(&LINES.to_string()), "{}{}", resumed.rows, resumed.notes);
+    assert!(resumed.notes.contains("its unread part is read as it is now"), "{}", resumed.notes);
+}

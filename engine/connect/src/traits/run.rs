@@ -48,6 +48,7 @@ pub struct JobRun {
     is_new_target: bool,
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,
+    skips_bad_records: bool,
     mirror: Option<Arc<dyn FileMirror>>,
     flags: Option<Arc<dyn RunFlags>>,
     worker: usize,
@@ -125,6 +126,18 @@ impl JobRun {
     #[must_use]
     pub fn write_history(&self) -> Option<&Arc<WriteHistory>> {
         self.write_history.as_ref()
+    }
+
+    /// Sets [`Self::skips_bad_records`].
+    #[must_use]
+    pub fn with_skipped_records(self, skips_bad_records: bool) -> Self {
+        Self { skips_bad_records, ..self }
+    }
+
+    /// Whether the source's `on_error` lets the job continue after a bad record.
+    #[must_use]
+    pub fn skips_bad_records(&self) -> bool {
+        self.skips_bad_records
     }
 
     /// The position of a sink table among those with the same target, and their number.

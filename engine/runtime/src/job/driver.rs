@@ -26,12 +26,13 @@ use crate::cores::env::{Env, EnvFactory, OffsetClock, SystemEnv};
 use crate::defects::Defect;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::scatter::VnodeMap;
-use crate::graph::Graph;
+use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, at_node, panicked_over_rows};
 use crate::job::gate::Gate;
 use crate::job::options::JobOptions;
 use crate::job::profile::Profile;
+use crate::operators::RowPolicy;
 use crate::time::TickSchedule;
 
 /// How often a waiting driver checks for an abort.
@@ -313,9 +314,11 @@ impl Driver {
         if let Some(peers) = peers {
             peers.connect(*number);
         }
-        for (name, source) in graph.sources() {
+        for NodeSpec { name, role, policy, .. } in &graph.nodes {
+            let Role::Source(spec) = role else { continue };
             let run = self.coordinator.as_ref().map_or_else(|| run.clone(), |coordinator| coordinator.run_of_source(run, name));
-            source.begin(&run).map_err(|failure| at_node(failure, "source", name))?;
+            let run = run.with_skipped_records(*policy != RowPolicy::Fail);
+            spec.source.begin(&run).map_err(|failure| at_node(failure, "source", name))?;
         }
         self.begun = None;
         if self.coordinator.is_none() || Defect::PublishesBeforeChecking.is_on() {

@@ -1,4 +1,4 @@
-//! Remembers the files that a job has reported as faulty, so that it accepts their correction.
+//! Remembers the files that have stopped a job, so that it accepts their correction.
 //!
 //! A file that is shorter than at the checkpoint has either been corrected or has lost rows. The checkpoint can't say which: it
 //! precedes the error.
@@ -11,12 +11,12 @@ use crate::table_files;
 
 /// A key on each line, the newest last.
 const FILE: &str = "faulty-files-1";
-/// How many files a run adds. It stops at the first bad record of any core, or not because of one.
+/// How many files a run adds. Several cores may each find a bad record before the job stops.
 const ADDED_MAX: usize = 16;
 /// How many files are remembered.
 const KEYS_MAX: usize = 1024;
 
-/// The faulty files of one table, by [`Positions::key`](super::position::Positions::key).
+/// The faulty files of one table, by [`Positions::fault_key`](super::position::Positions::fault_key).
 #[derive(Debug, Default)]
 pub(super) struct FaultyFiles {
     run: JobRun,
@@ -40,6 +40,11 @@ impl FaultyFiles {
 
     pub fn contains(&self, key: u64) -> bool {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner).0.contains(&key)
+    }
+
+    /// Like [`Self::add`], unless `on_error` gets the job past the record: then nobody is asked to correct the file.
+    pub fn add_bad_record(&self, key: u64) -> Result<()> {
+        if self.run.skips_bad_records() { Ok(()) } else { self.add(key) }
     }
 
     /// Call it before the fault is reported.

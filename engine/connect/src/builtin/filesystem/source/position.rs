@@ -327,7 +327,7 @@ impl SplitPosition {
         if file.size >= self.size {
             return Ok(());
         }
-        if traits.allows_shorter_files || faulty.contains(self.key(traits)) {
+        if traits.allows_shorter_files || faulty.contains(self.fault_key(traits)) {
             tracing::warn!("{}; its unread part is read as it is now", self.resized(file));
             return Ok(());
         }
@@ -342,6 +342,11 @@ impl SplitPosition {
         let identity = self.identity.filter(|_| traits.is_watched);
         let seed = identity.unwrap_or(0).wrapping_add(self.group.unwrap_or(0) as u64);
         XxHash3_64::oneshot_with_seed(seed, self.path.path().as_os_str().as_bytes())
+    }
+
+    /// Includes the size, so that a fault excuses its correction and no later truncation.
+    fn fault_key(&self, traits: Traits) -> u64 {
+        self.key(traits).wrapping_add(self.size)
     }
 
     /// Whether a file still starts with what was read. Only one that may have changed is compared in all that was decoded.
@@ -422,6 +427,11 @@ impl Positions {
     /// Identifies a split in every run and on every core.
     pub fn key(&self, id: SplitId) -> Option<u64> {
         self.of.get(&id).map(|entry| entry.key(self.traits))
+    }
+
+    /// Identifies a split, at its file's current size, to [`FaultyFiles`].
+    pub fn fault_key(&self, id: SplitId) -> Option<u64> {
+        self.of.get(&id).map(|entry| entry.fault_key(self.traits))
     }
 
     /// Notes the lines of a batch that is about to be delivered; `lines` are those of its rows.
@@ -509,7 +519,7 @@ impl Positions {
             let same = || by_identity.get(&entry.identity?).copied();
             let found = named.filter(|splits| splits[0].file.identity == entry.identity).or_else(same).or(named);
             let Some(splits) = found else {
-                faulty.map_or(Ok(()), |faulty| faulty.add(entry.key(traits)))?;
+                faulty.map_or(Ok(()), |faulty| faulty.add(entry.fault_key(traits)))?;
                 return Err(entry.missing());
             };
             let split = entry.split_in(splits, compression(&splits[0].file.path))?;

@@ -118,7 +118,10 @@ impl SourceReader for Reader {
         }
         let mut ready = std::mem::take(&mut self.ready);
         let answer = if ready.is_empty() { self.try_poll(rows_max, &mut ready) } else { Ok(self.answer) };
-        let noted = ready.faulty_splits().filter_map(|split| self.positions.key(split)).try_for_each(|key| self.faulty.add(key));
+        let noted = ready
+            .faulty_splits()
+            .filter_map(|split| self.positions.fault_key(split))
+            .try_for_each(|key| self.faulty.add_bad_record(key));
         let answer = noted.and(answer);
         self.has_failed = answer.is_err();
         self.ended_step = ready.deliver(&mut self.positions, out);

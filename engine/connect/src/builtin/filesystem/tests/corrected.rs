@@ -209,6 +209,19 @@ fn a_sound_file_that_has_lost_unread_rows_is_refused_until_that_is_allowed() {
 }
 
 #[test]
+fn a_corrected_file_may_not_be_shortened_again() {
+    for mut job in Job::both(JSON, "a", ("// exported today\n".to_owned() + &json(0..5000)).as_bytes()) {
+        job.fails_with("remove it from the file");
+        job.write("a", json(0..5000));
+        let mut reader = job.source().reopen(ONE_CORE, &job.checkpoint).unwrap();
+        assert_eq!(reader.poll(1, &mut Vec::new()).unwrap(), SourcePoll::More);
+        job.take_checkpoint(&mut *reader);
+        job.write("a", json(0..4000));
+        job.fails_with("unread rows may be lost");
+    }
+}
+
+#[test]
 fn a_missing_file_is_skipped_only_when_an_empty_one_takes_its_place() {
     for mut job in Job::both(JSON, "a", json(0..2).as_bytes()) {
         fs::remove_file(job.dir.path().join("a")).unwrap();
