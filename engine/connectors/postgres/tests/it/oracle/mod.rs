@@ -160,6 +160,8 @@ type Case = (String, Vec<String>);
 /// The queries that PostgreSQL can answer. Where it fails, SQL leaves open whether another plan must fail too.
 fn with_answers(server: &Server, queries: Vec<String>) -> Vec<Case> {
     let ask = |query: &String| {
+        // PostgreSQL 13 doesn't find the common type of a value and its default by itself.
+        let query = query.replace("lag(x.i, 1, ", "lag(x.i::numeric, 1, 0::numeric + ");
         format!("SELECT judge($q${}$q$);\n", query.replace("TRY_CAST(", "try_int(").replace(" AS INTEGER)", ")"))
     };
     // Through a file, since `psql` would block on its output while its input is still being written.
