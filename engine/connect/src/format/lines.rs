@@ -128,7 +128,7 @@ impl<D: LineDecoder> LineFramer<D> {
     #[inline]
     fn decode(&mut self, line: &[u8], text: Option<&str>) {
         let rows = self.decoder.fields().rows();
-        let answer = match text.or_else(|| std::str::from_utf8(line).ok()) {
+        let answer = match text.or_else(|| as_text(line)) {
             Some(text) => self.decoder.line(text, &mut self.weights),
             None => self.decoder.bytes_line(line, &mut self.weights),
         };
@@ -166,6 +166,21 @@ impl<D: LineDecoder> LineFramer<D> {
             start = end + 1;
         }
     }
+}
+
+/// Like `from_utf8`, which is slower on a short ASCII text.
+#[allow(unsafe_code, reason = "skips a second check")]
+#[inline]
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_ascii = bytes.last_chunk::<32>().is_some_and(|last| {
+        let mut seen = *last;
+        for block in bytes.as_chunks::<32>().0 {
+            seen.iter_mut().zip(block).for_each(|(seen, byte)| *seen |= byte);
+        }
+        seen.iter().fold(0, |all, byte| all | byte) < 0x80
+    });
+    // SAFETY: ASCII is valid UTF-8.
+    if is_ascii { Some(unsafe { std::str::from_utf8_unchecked(bytes) }) } else { std::str::from_utf8(bytes).ok() }
 }
 
 impl<D: LineDecoder> Decoder for LineFramer<D> {
@@ -321,6 +336,16 @@ fn escaped(record: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_that_is_not_utf8_is_found_at_any_place() {
+        for (length, at) in (1..100).flat_map(|length| (0..length).map(move |at| (length, at))) {
+            let mut bytes = vec![b'a'; length];
+            assert_eq!(as_text(&bytes).map(str::len), Some(length));
+            bytes[at] = 0x80;
+            assert_eq!(as_text(&bytes), None, "{at} of {length}");
+        }
+    }
 
     #[test]
     fn a_rejected_record_keeps_bytes_that_are_not_utf8() {

@@ -5,6 +5,7 @@ use arrow::datatypes::SchemaRef;
 use super::JsonOptions;
 use super::lenient::{self, relaxed};
 use super::scan::Scanner;
+use super::specials::Marker;
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use crate::format::IS_RECORD;
@@ -17,6 +18,7 @@ pub struct RecordReader {
     fields: FieldSet,
     names: NameTable,
     values: ValueReader,
+    marker: Marker,
     /// The number of fields read from the record. The next field, if any, holds the record's raw text.
     valued: usize,
 }
@@ -40,6 +42,7 @@ impl RecordReader {
             fields: FieldSet::new(schema)?,
             names: NameTable::new(built, declared),
             values: ValueReader { options, scratch: String::new(), saw_schema: false },
+            marker: Marker::default(),
             valued,
         })
     }
@@ -70,7 +73,7 @@ impl RecordReader {
     }
 
     fn read<const ENCODED: bool>(&mut self, text: &str) -> Decode<()> {
-        let mut scanner = Scanner::new(text);
+        let mut scanner = Scanner::marked(text, &mut self.marker);
         if scanner.peek() != Some(b'{') {
             scanner.skip(0, &mut self.values.scratch)?;
             scanner.end()?;
@@ -126,7 +129,9 @@ impl ValueReader {
                         );
                     }
                     filled += 1;
-                    self.value::<ENCODED>(scanner, column, depth + 1)?;
+                    if ENCODED && column.wire != Wire::Plain || !self.common_value(scanner, column) {
+                        self.value::<ENCODED>(scanner, column, depth + 1)?;
+                    }
                 }
                 Target::Ambiguous => {
                     let name: String = name.chars().take(80).collect();
@@ -139,7 +144,7 @@ impl ValueReader {
                 }
                 Target::Unneeded | Target::Extra => {
                     self.saw_schema |= depth == 0 && target == Target::Extra && name == "schema";
-                    scanner.skip(depth + 1, &mut self.scratch)?;
+                    scanner.discard(depth + 1, &mut self.scratch)?;
                 }
             }
         }
@@ -152,6 +157,24 @@ impl ValueReader {
             }
         }
         Ok(())
+    }
+
+    /// Reads a short integer or a valid string into a column of that type; otherwise returns false and consumes nothing.
+    #[inline(always)]
+    fn common_value(&mut self, scanner: &mut Scanner<'_>, column: &mut Column) -> bool {
+        let start = scanner.place();
+        let read = match &mut column.kind {
+            Kind::I64(b) => scanner.short_integer().map(|value| b.append_value(value)),
+            Kind::I32(b) => scanner.short_integer().and_then(|value| value.try_into().ok()).map(|value| b.append_value(value)),
+            Kind::Text(b) if scanner.peek() == Some(b'"') => {
+                scanner.string(&mut self.scratch).ok().map(|text| b.append_value(text))
+            }
+            _ => None,
+        };
+        if read.is_none() {
+            scanner.rewind(start);
+        }
+        read.is_some()
     }
 
     /// Reads one value into one slot of `column`; filler after an error.

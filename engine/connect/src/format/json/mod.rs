@@ -6,6 +6,7 @@ mod encoded;
 mod frame;
 mod lenient;
 mod scan;
+mod specials;
 
 pub use decode::{JsonLines, RecordReader};
 pub use encode::{JsonEncoder, RecordWriter};

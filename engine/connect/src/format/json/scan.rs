@@ -3,6 +3,7 @@
 //! The whole record is checked against RFC 8259, including unused parts: strings (escapes, surrogates, control characters),
 //! numbers, nesting up to [`DEPTH_MAX`].
 
+use super::specials::{Marker, Marks};
 use crate::error::Code;
 use crate::format::columns::{Decode, flaw};
 use crate::format::names::{NameTable, Place, Target};
@@ -14,55 +15,46 @@ pub const DEPTH_MAX: usize = 127;
 pub struct Scanner<'a> {
     text: &'a str,
     bytes: &'a [u8],
+    marks: Marks<'a>,
     at: usize,
 }
 
-const ONES: u64 = 0x0101_0101_0101_0101;
-const HIGHS: u64 = 0x8080_8080_8080_8080;
+const POWERS_OF_TEN: [u64; 9] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 100_000_000];
 
-/// A high bit in each byte of `word` that is a quote, a backslash or a control character. Only the lowest set bit is reliable.
-fn special_bits(word: u64) -> u64 {
-    let quote = word ^ (ONES * b'"' as u64);
-    let backslash = word ^ (ONES * b'\\' as u64);
-    let zero = |x: u64| x.wrapping_sub(ONES) & !x;
-    (zero(quote) | zero(backslash) | (word.wrapping_sub(ONES * 0x20) & !word)) & HIGHS
-}
-
-/// The index of the first quote, backslash or control character from `at` on; `bytes.len()` when there is none.
-#[inline]
-fn find_special(bytes: &[u8], mut at: usize) -> usize {
-    // Without a branch inside, a block becomes a few vector instructions.
-    let is_plain =
-        |block: &[u8; 16]| !block.iter().fold(false, |any, byte| any | (*byte == b'"') | (*byte == b'\\') | (*byte < 0x20));
-    while bytes.get(at..).and_then(|rest| rest.first_chunk()).is_some_and(is_plain) {
-        at += 16;
-    }
-    while let Some(chunk) = bytes.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
-        let bits = special_bits(u64::from_le_bytes(*chunk));
-        if bits != 0 {
-            return at + (bits.trailing_zeros() / 8) as usize;
-        }
-        at += 8;
-    }
-    while let Some(byte) = bytes.get(at) {
-        if *byte == b'"' || *byte == b'\\' || *byte < 0x20 {
-            return at;
-        }
-        at += 1;
-    }
-    at
+/// How many digits these bytes begin with, and their value. Takes no branch, as the lengths of numbers are hard to predict.
+#[inline(always)]
+fn leading_digits(bytes: &[u8]) -> (usize, u64) {
+    let word = bytes.first_chunk().map_or(0, |word| u64::from_le_bytes(*word)) ^ 0x3030_3030_3030_3030;
+    // A carry only reaches bytes after the first that is no digit.
+    let others = (word.wrapping_add(0x7676_7676_7676_7676) | word) & 0x8080_8080_8080_8080;
+    let count = others.trailing_zeros() / 8;
+    let digits = word.checked_shl(64 - 8 * count).unwrap_or(0);
+    let pairs = (digits.wrapping_mul(10 << 8 | 1) >> 8) & 0x00ff_00ff_00ff_00ff;
+    let fours = (pairs.wrapping_mul(100 << 16 | 1) >> 16) & 0x0000_ffff_0000_ffff;
+    (count as usize, fours.wrapping_mul(10_000 << 32 | 1) >> 32)
 }
 
 impl<'a> Scanner<'a> {
     /// At the start of `text`.
     #[inline]
     pub fn new(text: &'a str) -> Self {
-        Self { text, bytes: text.as_bytes(), at: 0 }
+        Self { text, bytes: text.as_bytes(), marks: Marks::default(), at: 0 }
+    }
+
+    /// Like `new`, and faster if all of `text` will be read.
+    #[inline]
+    pub(super) fn marked(text: &'a str, marker: &'a mut Marker) -> Self {
+        Self { marks: marker.mark(text.as_bytes()), ..Self::new(text) }
     }
 
     /// How many bytes were read.
     pub fn place(&self) -> usize {
         self.at
+    }
+
+    /// Goes back to an earlier [`Self::place`].
+    pub(super) fn rewind(&mut self, place: usize) {
+        self.at = place;
     }
 
     /// The text from `from` to here.
@@ -122,13 +114,13 @@ impl<'a> Scanner<'a> {
     }
 
     /// The string whose opening quote is next; from the text itself, or from `scratch` when it has escapes.
-    #[inline]
+    #[inline(always)]
     pub fn string<'s>(&mut self, scratch: &'s mut String) -> Decode<&'s str>
     where
         'a: 's,
     {
         let start = self.at + 1;
-        let end = find_special(self.bytes, start);
+        let end = self.marks.find(self.bytes, start);
         if self.bytes.get(end) == Some(&b'"') {
             self.at = end + 1;
             return Ok(&self.text[start..end]);
@@ -137,7 +129,6 @@ impl<'a> Scanner<'a> {
         Ok(scratch)
     }
 
-    #[cold]
     fn escaped_string(&mut self, mut start: usize, mut end: usize, scratch: &mut String) -> Decode<()> {
         scratch.clear();
         loop {
@@ -152,7 +143,7 @@ impl<'a> Scanner<'a> {
                     self.at = end + 1;
                     scratch.push(self.escape()?);
                     start = self.at;
-                    end = find_special(self.bytes, start);
+                    end = self.marks.find(self.bytes, start);
                 }
                 Some(_) => return self.bad("control character in a string"),
                 None => return self.bad("unterminated string"),
@@ -160,6 +151,28 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Checks the string whose opening quote is next, without building it.
+    #[inline(always)]
+    fn skip_string(&mut self) -> Decode<()> {
+        self.at += 1;
+        loop {
+            self.at = self.marks.find(self.bytes, self.at);
+            match self.bytes.get(self.at) {
+                Some(b'"') => {
+                    self.at += 1;
+                    return Ok(());
+                }
+                Some(b'\\') => {
+                    self.at += 1;
+                    self.escape()?;
+                }
+                Some(_) => return self.bad("control character in a string"),
+                None => return self.bad("unterminated string"),
+            }
+        }
+    }
+
+    #[inline(always)]
     fn escape(&mut self) -> Decode<char> {
         let Some(byte) = self.bytes.get(self.at) else { return self.bad("unterminated string") };
         self.at += 1;
@@ -208,11 +221,19 @@ impl<'a> Scanner<'a> {
     }
 
     /// A whole number of at most 18 digits, the common case; `None`, and nothing consumed, when something else is next.
-    #[inline]
+    #[inline(always)]
     pub fn short_integer(&mut self) -> Option<i64> {
         let negative = self.bytes.get(self.at) == Some(&b'-');
         let start = self.at + usize::from(negative);
         let (mut at, mut value) = (start, 0i64);
+        if let Some(bytes) = self.bytes.get(start..start + 16) {
+            let (mut count, mut digits) = leading_digits(&bytes[..8]);
+            if count == 8 {
+                let (more, rest) = leading_digits(&bytes[8..]);
+                (count, digits) = (8 + more, digits * POWERS_OF_TEN[more] + rest);
+            }
+            (at, value) = (start + count, digits as i64);
+        }
         while let Some(digit @ b'0'..=b'9') = self.bytes.get(at) {
             if at - start == 18 {
                 return None;
@@ -260,14 +281,21 @@ impl<'a> Scanner<'a> {
         self.at - start
     }
 
+    /// Like [`Self::skip`], and faster for strings and integers.
+    #[inline(always)]
+    pub(super) fn discard(&mut self, depth: usize, scratch: &mut String) -> Decode<()> {
+        if self.peek() == Some(b'"') {
+            return self.skip_string();
+        }
+        if self.short_integer().is_some() { Ok(()) } else { self.skip(depth, scratch).map(drop) }
+    }
+
     /// Skips any value and returns its text. `depth`: its nesting depth.
     pub fn skip(&mut self, depth: usize, scratch: &mut String) -> Decode<&'a str> {
         let next = self.peek();
         let start = self.at;
         match next {
-            Some(b'"') => {
-                self.string(scratch)?;
-            }
+            Some(b'"') => self.skip_string()?,
             Some(b'-' | b'0'..=b'9') => {
                 self.number()?;
             }
@@ -305,7 +333,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Goes to the next item of an array or object; false at its end. `is_first` is what [`Self::open`] returned.
-    #[inline]
+    #[inline(always)]
     pub fn next_item(&mut self, close: u8, is_first: &mut bool) -> Decode<bool> {
         if std::mem::take(is_first) {
             return Ok(!self.take(close));
@@ -339,7 +367,7 @@ impl<'a> Scanner<'a> {
             return self.bad("expected a field name");
         }
         let start = self.at + 1;
-        let end = find_special(self.bytes, start);
+        let end = self.marks.find(self.bytes, start);
         if self.bytes.get(end) == Some(&b'"') {
             self.at = end + 1;
             self.colon()?;
@@ -359,8 +387,11 @@ mod tests {
     use super::*;
 
     fn is_json(text: &str) -> bool {
-        let mut scanner = Scanner::new(text);
-        scanner.skip(0, &mut String::new()).is_ok() && scanner.end().is_ok()
+        let (mut marker, scratch) = (Marker::default(), &mut String::new());
+        let (mut plain, mut marked) = (Scanner::new(text), Scanner::marked(text, &mut marker));
+        let outcome = plain.skip(0, scratch).and_then(|_| plain.end());
+        assert_eq!(marked.discard(0, scratch).and_then(|()| marked.end()), outcome);
+        outcome.is_ok()
     }
 
     #[test]
@@ -402,9 +433,20 @@ mod tests {
         }
 
         #[test]
-        fn special_bytes_are_found_at_any_place(bytes in prop::collection::vec(any::<u8>(), 0..40), start in 0usize..8) {
-            let naive = (start..bytes.len()).find(|i| matches!(bytes[*i], b'"' | b'\\' | 0..0x20)).unwrap_or(bytes.len().max(start));
-            prop_assert_eq!(find_special(&bytes, start), naive);
+        fn long_strings_are_what_serde_says_they_are(text in r#""([a-cé]{0,90}(\\["\\nu]|00e9|\x1f)?){0,4}"?"#) {
+            let (mut marker, mut scratch) = (Marker::default(), String::new());
+            let ours = Scanner::marked(&text, &mut marker).string(&mut scratch).ok().map(str::to_owned);
+            prop_assert_eq!(is_json(&text), ours.is_some());
+            prop_assert_eq!(ours, serde_json::from_str::<String>(&text).ok());
+        }
+
+        #[test]
+        fn short_integers_are_what_serde_says_they_are(number in "-?[0-9]{0,20}", rest in "([,}.e/:é][0-9 ]{0,20})?") {
+            let is_short = number.trim_start_matches('-').len() <= 18 && !rest.starts_with(['.', 'e']);
+            let expected = if number == "-0" { Some(0) } else { serde_json::from_str::<i64>(&number).ok() }.filter(|_| is_short);
+            let text = format!("{number}{rest}");
+            let mut scanner = Scanner::new(&text);
+            prop_assert_eq!((scanner.short_integer(), scanner.place()), (expected, expected.map_or(0, |_| number.len())));
         }
     }
 
