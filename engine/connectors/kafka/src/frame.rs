@@ -3,6 +3,7 @@
 /// The headers in which Confluent's serializers may name the schemas of a record's key and value.
 pub const SCHEMA_HEADERS: [&str; 2] = ["__key_schema_id", "__value_schema_id"];
 
+#[inline]
 pub fn push(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(&bytes.map_or(u32::MAX, |bytes| bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes.unwrap_or_default());

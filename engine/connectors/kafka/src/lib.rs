@@ -1,7 +1,7 @@
 //! Kafka as a source and a sink: the connectors `kafka` and `upsert-kafka`.
 //!
 //! ```text
-//! broker ─▶ one client ─▶ queue per core ─▶ reader ─▶ rows          assigner: lists partitions, checks that nothing is lost
+//! broker ─▶ feed of a core ─▶ reader ─▶ rows          assigner: lists partitions, checks that nothing is lost
 //! rows ─▶ writer ─┬─ at least once ─────────────────────────────▶ producer ─▶ broker
 //!                 ├─ the same, of updates ─▶ queue ─▶ short transactions, which fence earlier runs
 //!                 └─ exactly once ─▶ outbox ─ checkpoint done ─▶ one transaction with the checkpoint's number
@@ -15,6 +15,7 @@ mod layout;
 mod login;
 mod number;
 mod options;
+mod protocol;
 mod sink;
 mod source;
 

@@ -110,8 +110,10 @@ pub struct Login {
     consumers: Settings,
     producers: Settings,
     pub tokens: Option<Arc<Tokens>>,
+    /// The newest token that a client was given.
+    token: Mutex<Option<String>>,
     /// SASL extensions, by name.
-    extensions: Vec<(String, String)>,
+    pub extensions: Vec<(String, String)>,
     warnings: Vec<String>,
 }
 
@@ -143,6 +145,10 @@ fn missing(name: &str, needed_by: &str) -> Diagnostic {
 impl Login {
     pub fn servers(&self) -> &str {
         self.all.get("bootstrap.servers").map_or("", String::as_str)
+    }
+
+    pub fn token(&self) -> Option<String> {
+        lock(&self.token).clone()
     }
 
     /// For a consumer; the user's settings win over `defaults`.

@@ -7,7 +7,7 @@ use rdkafka::ClientContext;
 
 use super::Login;
 use crate::error::Result;
-use crate::{ffi, internal};
+use crate::{ffi, internal, lock};
 
 /// A token is renewed after this share of its lifetime, as in Java's client.
 const RENEWAL_PERCENT: i64 = 80;
@@ -27,6 +27,9 @@ pub fn start<C: Send + Sync + 'static, X: ClientContext + 'static>(
         loop {
             let token = tokens.fetch();
             let Some(alive) = client.upgrade() else { return };
+            if let Ok(token) = &token {
+                *lock(&login.token) = Some(token.value.clone());
+            }
             let set = token.and_then(|token| ffi::set_token(inner(&alive), &token, &login.extensions).map(|()| token.expires_ms));
             let pause_ms = set.map_or_else(
                 |reason| {

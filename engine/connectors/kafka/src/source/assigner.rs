@@ -11,13 +11,14 @@ use rdkafka::Offset;
 use rdkafka::error::KafkaError;
 
 use super::compaction::{Retentions, now_ms};
+use super::feed;
 use super::group::{Group, Resolved};
 use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
 use super::probe::Probe;
 use super::scan::{Bound, Scan, Topics};
 use super::shared::{SharedState, Split, no_leader};
 use super::surveyor::Surveyor;
-use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_TIMEOUT, at_start, unknown_topic};
+use crate::client::{Client, Offsets, REQUEST, TOPIC_TIMEOUT, at_start, unknown_topic};
 use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
@@ -29,8 +30,6 @@ use crate::{internal, lock};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
-/// A core's queue takes half of the core's share of the table's memory, between these bounds.
-const QUEUE_BYTES: (usize, usize) = (2 << 20, 32 << 20);
 
 pub struct Assigner {
     scan: Arc<Scan>,
@@ -70,20 +69,7 @@ fn is_local(run: &JobRun, number: u64) -> bool {
 }
 
 fn connect(group: &Group, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
-    // The limits apply to each core's queue, however many partitions feed it: half for bytes, half for the records' overhead.
-    let half = (run.buffer_bytes / run.local_cores().len().max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
-    let config = login.consumer(&[
-        ("queued.max.messages.kbytes", &(half >> 10).to_string()),
-        ("queued.min.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
-        ("fetch.max.bytes", "2097152"),
-        ("fetch.queue.backoff.ms", "5"),
-        ("fetch.wait.max.ms", "100"),
-        ("enable.partition.eof", "true"),
-        ("auto.offset.reset", "error"),
-        ("isolation.level", "read_committed"),
-        ("check.crcs", "true"),
-    ]);
-    Client::new(login, run, config, &group.name)
+    Client::new(login, run, feed::config(login, run), &group.name)
 }
 
 impl Assigner {

@@ -1,7 +1,6 @@
-//! Records of one partition that wait to be decoded. They are copied out of the client, where one record would keep a whole fetch in memory.
+//! Records of one partition that wait to be decoded. They are copied out of the feed, where one record would keep a whole fetch in memory.
 
 use super::offset::Fingerprint;
-use crate::ffi::Message;
 use crate::frame;
 
 /// The parts of a record to keep besides its key and value.
@@ -17,8 +16,6 @@ pub struct Head {
     pub time_ms: i64,
     pub is_append_time: bool,
     pub leader_epoch: i32,
-    /// The size of its key, value and headers.
-    bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -32,42 +29,31 @@ pub struct Record<'a> {
 
 #[derive(Default)]
 pub struct Fetched {
-    heads: Vec<Head>,
+    /// Each with the size of its key, value and headers.
+    heads: Vec<(Head, usize)>,
     bytes: Vec<u8>,
 }
 
 impl Fetched {
-    pub fn push(&mut self, message: &Message<'_>, wanted: Wanted) {
+    #[inline]
+    pub fn push(&mut self, record: &Record<'_>) {
         let start = self.bytes.len();
-        frame::push(&mut self.bytes, message.key());
-        frame::push(&mut self.bytes, message.value());
-        if wanted.headers {
-            message.headers(|name, value| {
-                frame::push(&mut self.bytes, Some(name));
-                frame::push(&mut self.bytes, value);
-            });
-        }
-        let ((time_ms, is_append_time), leader_epoch) =
-            (message.timestamp(), if wanted.leader_epoch { message.leader_epoch() } else { -1 });
-        self.heads.push(Head {
-            offset: message.offset(),
-            time_ms,
-            is_append_time,
-            leader_epoch,
-            bytes: self.bytes.len() - start,
-        });
+        frame::push(&mut self.bytes, record.key);
+        frame::push(&mut self.bytes, record.value);
+        self.bytes.extend_from_slice(record.headers);
+        self.heads.push((*record.head, self.bytes.len() - start));
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Record<'_>> {
         let mut rest = self.bytes.as_slice();
-        self.heads.iter().map(move |head| {
-            let mut own = rest.split_off(..head.bytes).unwrap_or_default();
+        self.heads.iter().map(move |(head, bytes)| {
+            let mut own = rest.split_off(..*bytes).unwrap_or_default();
             Record { head, key: frame::take(&mut own).flatten(), value: frame::take(&mut own).flatten(), headers: own }
         })
     }
 
     pub fn first_offset(&self) -> Option<i64> {
-        self.heads.first().map(|head| head.offset)
+        self.heads.first().map(|(head, _)| head.offset)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -80,9 +66,9 @@ impl Fetched {
 
     /// Removes the first `count` records, and identifies the last of them.
     pub fn skip(&mut self, count: usize) -> Option<Fingerprint> {
-        let last = self.heads[count.checked_sub(1)?];
-        let bytes: usize = self.heads.drain(..count).map(|head| head.bytes).sum();
-        let mut own = &self.bytes[bytes - last.bytes..bytes];
+        let (last, last_bytes) = self.heads[count.checked_sub(1)?];
+        let bytes: usize = self.heads.drain(..count).map(|(_, bytes)| bytes).sum();
+        let mut own = &self.bytes[bytes - last_bytes..bytes];
         let (_key, value) = (frame::take(&mut own), frame::take(&mut own).flatten());
         let fingerprint = Fingerprint::new(last.offset, last.time_ms, value);
         self.bytes.drain(..bytes);

@@ -3,10 +3,12 @@
 mod assigner;
 mod audit;
 mod compaction;
+mod feed;
 mod fetched;
 mod gate;
 mod group;
 mod handover;
+mod intake;
 mod metadata;
 mod offset;
 mod partition;

@@ -11,14 +11,13 @@ use tiderace_base::ids::SplitId;
 
 use super::audit::Gap;
 use super::compaction::{CaughtUp, ReadKeys, now_ms};
-use super::fetched::{Fetched, Record, Wanted};
+use super::fetched::{Fetched, Record};
 use super::handover::{ALWAYS_HOLDS, NOT_READ};
 use super::offset::{DELETED, Fingerprint};
 use super::rows::is_update_before;
 use super::shared::Split;
 use crate::client::TOPIC_ACL_HINT;
 use crate::error::{Code, Diagnostic, Result};
-use crate::ffi::Message;
 
 /// How long the old row of an update waits for the new one at the end of its partition. The new one may be in another.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -198,36 +197,41 @@ impl Partition {
         self.records.first_offset().is_some_and(|first| first < self.deliverable)
     }
 
-    /// Handles a message; returns its error if the client can recover from it.
-    pub fn take(&mut self, message: &Message<'_>, wanted: Wanted, needs: &mut Needs) -> Result<Option<RDKafkaErrorCode>> {
-        use RDKafkaErrorCode as E;
-        let (offset, end) = (message.offset(), self.split.start.end.unwrap_or(i64::MAX));
-        match message.error() {
+    #[inline]
+    pub fn take(&mut self, record: &Record<'_>, needs: &mut Needs) {
+        let offset = record.head.offset;
+        match self.split.start.end {
             _ if self.is_rewritten => {}
-            None if offset < self.fetched => {
-                let found = || Fingerprint::new(offset, message.timestamp().0, message.value());
+            _ if offset < self.fetched => {
+                let found = || Fingerprint::new(offset, record.head.time_ms, record.value);
                 self.is_rewritten = self.last.is_some_and(|last| last.offset == offset && last != found());
             }
-            None if offset >= end => self.skip_to(end, needs, false),
-            None => {
+            Some(end) if offset >= end => self.skip_to(end, needs, false),
+            _ => {
                 let is_known = match needs {
                     Needs::Deletes(keys) if self.is_first_read && offset < self.split.first_high => {
-                        keys.insert(self.split.start.number(), message.key())
+                        keys.insert(self.split.start.number(), record.key)
                     }
                     Needs::Deletes(_) | Needs::Changes | Needs::Tombstones | Needs::Nothing => true,
                 };
-                self.skip_to(offset, needs, is_known && message.value().is_none());
+                self.skip_to(offset, needs, is_known && record.value.is_none());
                 self.note_read(offset, needs);
-                self.records.push(message, wanted);
+                self.records.push(record);
                 (self.fetched, self.is_at_end, self.history) = (offset + 1, false, History::HasRecords);
             }
-            Some(E::PartitionEOF) => {
-                self.skip_to(offset.min(end), needs, false);
-                self.is_at_end = true;
-            }
-            Some(error) => return self.fail(error, offset),
         }
-        Ok(None)
+    }
+
+    pub fn reach_end(&mut self, offset: i64, needs: &Needs) {
+        if !self.is_rewritten {
+            self.skip_to(offset.min(self.split.start.end.unwrap_or(i64::MAX)), needs, false);
+            self.is_at_end = true;
+        }
+    }
+
+    /// Where a feed begins. Before anything else is read, that is the last record of an earlier run, to compare it.
+    pub fn first_to_fetch(&self) -> i64 {
+        self.last.filter(|_| self.fetched == self.split.start.offset).map_or(self.fetched, |last| last.offset)
     }
 
     fn note_read(&mut self, offset: i64, needs: &Needs) {
@@ -270,9 +274,10 @@ impl Partition {
     }
 
     /// Handles a fetch error; returns it if the client can recover from it.
-    fn fail(&mut self, error: RDKafkaErrorCode, offset: i64) -> Result<Option<RDKafkaErrorCode>> {
+    pub fn fail(&mut self, error: RDKafkaErrorCode, offset: i64) -> Result<Option<RDKafkaErrorCode>> {
         use RDKafkaErrorCode as E;
         match error {
+            _ if self.is_rewritten => {}
             E::AutoOffsetReset | E::OffsetOutOfRange | E::LogTruncation => self.is_out_of_range = true,
             // The client would skip these records.
             E::BadMessage | E::BadCompression | E::NotImplemented => {

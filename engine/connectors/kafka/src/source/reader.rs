@@ -1,33 +1,30 @@
-//! One core's partitions: takes their records from the core's queue and emits them as rows.
+//! One core's partitions: takes their records from the core's feed and emits them as rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::{Duration, Instant};
 
-use rdkafka::Offset;
-use rdkafka::consumer::Consumer;
 use serde_json::Value;
 use tiderace_base::ids::SplitId;
 
 use super::audit::{Auditor, Finding};
 use super::compaction::{ReadKeys, now_ms};
+use super::feed::{self, Feed, Read};
 use super::fetched::{Fetched, Wanted};
 use super::gate::{Gate, Passage};
 use super::handover::{Ends, NOT_READ, Promises};
+use super::intake::{Intake, Taken};
 use super::offset::{self, PartitionOffset};
 use super::partition::{History, Needs, Partition};
 use super::rows::{RowMaker, RowPlan, Run};
 use super::shared::SharedState;
-use crate::client::list;
+use crate::client::Client;
 use crate::connect::{EventTime, SourceEvent, SourcePoll, SourceReader};
-use crate::error::{Code, Diagnostic, Result};
-use crate::ffi::{BATCH, Message, Queue};
+use crate::error::Result;
+use crate::lock;
 use crate::options::Kind;
-use crate::{internal, lock};
 
-/// A poll takes no more records when it has this many bytes.
-const POLL_BYTES: usize = 1 << 20;
 /// How long a poll waits for a record.
 const WAIT: Duration = Duration::from_millis(20);
 /// How long a poll audits gaps.
@@ -53,7 +50,8 @@ pub struct Reader {
     auditor: Auditor,
     /// Partitions with gaps to audit.
     doubted: BTreeSet<u64>,
-    queue: Option<Queue>,
+    /// With the client of its assignment.
+    feed: Option<(Box<dyn Feed>, Arc<Client>)>,
     generation: u64,
     checks: u64,
     /// By [`offset::number`], like the sets.
@@ -119,7 +117,7 @@ impl Reader {
             idle_timeout: None,
             waited: (Duration::ZERO, Instant::now()),
             unsurveyed_bytes: 0,
-            queue: None,
+            feed: None,
             generation: 0,
             checks: 0,
             partitions: BTreeMap::new(),
@@ -148,11 +146,13 @@ impl Reader {
         let assignment = lock(&self.shared.assignment).clone();
         assignment.failure.map_or(Ok(()), Err)?;
         let Some(client) = assignment.client else { return Ok(()) };
-        let is_new = self.queue.take_if(|queue| !Arc::ptr_eq(queue.client(), &client)).is_some();
-        let queue = self.queue.get_or_insert_with(|| Queue::new(&client));
+        let is_new = self.feed.take_if(|(_, old)| !Arc::ptr_eq(old, &client)).is_some();
+        if self.feed.is_none() {
+            self.feed = Some((feed::open(&self.shared, &client, self.wanted)?, client));
+        }
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
-            let (position, number) = (&split.start, split.start.number());
+            let number = split.start.number();
             let old = self.partitions.get(&number);
             if offset::core_of(number, self.shared.cores) != self.core || old.is_some() && !is_new {
                 continue;
@@ -162,11 +162,7 @@ impl Reader {
                 partition.succeed(old);
             }
             partition.is_assigned = !partition.is_over();
-            if partition.is_assigned {
-                queue.attach(&position.topic, position.partition).map_err(internal)?;
-                let first = partition.last.map_or(partition.fetched, |last| last.offset);
-                assigned.push((position.topic.as_str(), position.partition, Offset::Offset(first)));
-            }
+            assigned.extend(partition.is_assigned.then(|| (&split.start, partition.first_to_fetch())));
             self.partitions.insert(number, partition);
             if self.doubted.remove(&number) {
                 self.auditor.reset();
@@ -174,10 +170,19 @@ impl Reader {
             self.touched.insert(number);
             self.moved.insert(number);
         }
-        if assigned.is_empty() {
-            return Ok(());
+        self.feed.as_mut().filter(|_| !assigned.is_empty()).map_or(Ok(()), |(feed, _)| feed.assign(&assigned))
+    }
+
+    /// Replaces a feed that can't go on.
+    fn fall_back(&mut self, reason: &str) -> Result<()> {
+        let Some((feed, client)) = &mut self.feed else { return Ok(()) };
+        *feed = feed::fall_back(&self.shared, client, self.wanted, reason)?;
+        for (number, partition) in &mut self.partitions {
+            (partition.is_assigned, partition.is_paused) = (!partition.is_over(), false);
+            self.touched.insert(*number);
         }
-        list(assigned).and_then(|list| client.consumer.incremental_assign(&list)).map_err(internal)
+        let assigned = self.partitions.values().filter(|one| one.is_assigned);
+        feed.assign(&Vec::from_iter(assigned.map(|one| (&one.split.start, one.first_to_fetch()))))
     }
 
     /// Takes note of what the assigner's checks have found.
@@ -284,56 +289,26 @@ impl Reader {
         }
     }
 
-    /// Moves records from the queue to their partitions; returns whether the queue is drained.
-    fn fetch(&mut self, rows_max: usize, mut may_wait: bool) -> Result<bool> {
-        let Some(queue) = &self.queue else { return Ok(true) };
-        if queue.client().has_stray() {
-            return Err(Diagnostic::new(
-                Code::SourceUnavailable,
-                "the Kafka client delivered a record outside the queues of the cores",
-            ));
+    /// Moves records from the feed to their partitions; returns whether the feed is drained.
+    fn fetch(&mut self, rows_max: usize, may_wait: bool) -> Result<bool> {
+        let Some((feed, _)) = &mut self.feed else { return Ok(true) };
+        let mut intake = Intake {
+            partitions: &mut self.partitions,
+            touched: &mut self.touched,
+            doubted: &mut self.doubted,
+            spare: &mut self.spare,
+            needs: &mut self.needs,
+            fetch_error: &mut self.fetch_error,
+            waited: self.waited.0,
+            taken: Taken { items: 0, items_max: rows_max, bytes: 0 },
+        };
+        let read = feed.read(&mut intake, if may_wait { WAIT } else { Duration::ZERO })?;
+        self.bytes += intake.taken.bytes as u64;
+        match read {
+            Read::Full => Ok(false),
+            Read::Drained => Ok(true),
+            Read::Unsupported(reason) => self.fall_back(&reason).map(|()| false),
         }
-        let (mut rows, mut bytes) = (0, 0);
-        while rows < rows_max && bytes < POLL_BYTES {
-            let messages = if std::mem::take(&mut may_wait) {
-                queue.take(1, WAIT)
-            } else {
-                // Use smaller batches for large records, based on the sizes so far.
-                let fitting = ((POLL_BYTES - bytes) * rows / bytes.max(1)).max(1);
-                queue.take(BATCH.min(rows_max - rows).min(fitting), Duration::ZERO)
-            };
-            if messages.is_empty() {
-                return Ok(true);
-            }
-            rows += messages.len();
-            let now = Instant::now();
-            for run in messages.chunk_by(Message::is_of_same_partition) {
-                let number = offset::number(run[0].topic(), run[0].partition());
-                let Some(partition) = self.partitions.get_mut(&number) else { continue };
-                if partition.records.is_empty() {
-                    partition.records = std::mem::take(&mut self.spare);
-                }
-                self.fetch_error.take_if(|(of, _)| *of == number);
-                let buffered_bytes = partition.records.bytes();
-                for message in run {
-                    if let Some(error) = partition.take(message, self.wanted, &mut self.needs)? {
-                        self.fetch_error = Some((number, format!("partition {}: {error}", partition.split.start.name())));
-                    } else if message.error().is_none() {
-                        let length = message.key().map_or(0, <[u8]>::len) + message.value().map_or(0, <[u8]>::len);
-                        bytes += length;
-                        self.bytes += length as u64;
-                    }
-                }
-                self.doubted.extend((!partition.gaps.is_empty()).then_some(number));
-                if partition.records.bytes() > buffered_bytes {
-                    (partition.watermarking.is_idle, partition.watermarking.active_at) = (false, self.waited.0);
-                    partition.split.needs_probe.store(false, Relaxed);
-                }
-                partition.last_received = Some(now);
-                self.touched.insert(number);
-            }
-        }
-        Ok(false)
     }
 
     /// Audits gaps for a while; returns what it waits for.
@@ -399,7 +374,7 @@ impl Reader {
             > self.shared.parked_bytes_max;
         let mut finished = Vec::new();
         for number in std::mem::take(&mut self.touched) {
-            let (Some(partition), Some(queue)) = (self.partitions.get_mut(&number), &self.queue) else { continue };
+            let (Some(partition), Some((feed, _))) = (self.partitions.get_mut(&number), &mut self.feed) else { continue };
             if partition.split.offset.swap(partition.offset(), Relaxed) != partition.offset() {
                 self.moved.insert(number);
             }
@@ -421,9 +396,7 @@ impl Reader {
             }
             let pauses = partition.is_over() || partition.has_deliverable() && (is_full || partition.is_paused);
             if partition.is_assigned && std::mem::replace(&mut partition.is_paused, pauses) != pauses {
-                let (position, consumer) = (&partition.split.start, &queue.client().consumer);
-                let one = list([(position.topic.as_str(), position.partition, Offset::Invalid)]);
-                one.and_then(|one| if pauses { consumer.pause(&one) } else { consumer.resume(&one) }).map_err(internal)?;
+                feed.set_paused(&partition.split.start, pauses)?;
             }
         }
         // The placeholder comes first, so that partitions that time out together leave the watermark at the slowest.
@@ -471,7 +444,7 @@ impl SourceReader for Reader {
         self.was_drained = is_drained;
         let waits_for = self.deliver(self.gate.is_none() || failure.is_some(), out)?;
         let waits_for = waits_for.or_else(|| self.fetch_error.clone().map(|(_, fetch_error)| fetch_error)).or(failure);
-        let waits_for = waits_for.or(failure_of_audit);
+        let waits_for = waits_for.or(failure_of_audit).or_else(|| self.feed.as_ref()?.0.waits_for());
         self.settle(out)?;
         self.promise(promises);
         self.request_survey();

@@ -10,7 +10,7 @@ use regex::Regex;
 use crate::client::{Client, REQUEST};
 use crate::connect::{Options, TableSpec, UPSERT_KEY};
 use crate::error::Result;
-use crate::options::{self, END_MODES, Kind, ON_DATA_LOSS, START_MODES};
+use crate::options::{self, END_MODES, Kind, ON_DATA_LOSS, READERS, START_MODES};
 
 #[derive(Debug)]
 pub enum Topics {
@@ -53,6 +53,14 @@ pub enum Bound {
     Offsets(BTreeMap<i32, i64>),
 }
 
+/// The value of `scan.reader`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReaderChoice {
+    Auto,
+    Native,
+    Librdkafka,
+}
+
 #[derive(Debug)]
 pub struct Scan {
     pub table: String,
@@ -65,6 +73,7 @@ pub struct Scan {
     /// How often new topics are looked for. `None`: new topics and partitions are found only at startup.
     pub discovery: Option<Duration>,
     pub continues_after_loss: bool,
+    pub reader: ReaderChoice,
     pub kind: Kind,
     /// Whether records can delete rows.
     pub has_deletes: bool,
@@ -101,6 +110,11 @@ impl Scan {
             reset: options.choice("properties.auto.offset.reset", &["earliest", "latest", "none"])?,
             discovery: (end.is_none() && !discovery.is_zero()).then_some(discovery),
             continues_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
+            reader: match options.choice("scan.reader", READERS)? {
+                Some("native") => ReaderChoice::Native,
+                Some("librdkafka") => ReaderChoice::Librdkafka,
+                _ => ReaderChoice::Auto,
+            },
             topics,
             start,
             end,

@@ -8,12 +8,15 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 use super::broker::{SHARED, text};
+use super::readers::{LIBRDKAFKA, NATIVE};
 use super::*;
 use crate::connect::Options;
 use crate::error::Code;
 use crate::login::Properties;
 use crate::login::jaas::Jaas;
 use crate::login::token::Tokens;
+use crate::protocol::Failure;
+use crate::protocol::dialer::{Address, Dialer};
 
 /// An HTTP server's address, and its requests.
 fn mock(answer: fn(&str) -> String) -> (String, Receiver<String>) {
@@ -59,9 +62,41 @@ fn passwords_and_certificates_let_in_and_a_wrong_one_does_not() {
          'properties.ssl.keystore.location' = '{0}/client.p12', 'properties.ssl.keystore.password' = 'tiderace-secret'",
         SHARED.home.join("kafka/tls").display()
     );
-    assert_eq!(select(&table("login", 2, &[BOUNDED, &tls]), "SELECT n FROM t", 1).len(), 3);
+    let read = |name: &str| std::fs::read_to_string(SHARED.home.join("kafka/tls").join(name)).unwrap();
+    let inline = format!(
+        "'properties.security.protocol' = 'SSL', 'properties.ssl.truststore.certificates' = '{}',
+         'properties.ssl.keystore.certificate.chain' = '{}', 'properties.ssl.keystore.key' = '{}'",
+        read("ca.crt"),
+        read("client.crt"),
+        read("client.key")
+    );
+    let logins = [(1, sasl("PLAIN")), (1, sasl("SCRAM-SHA-256")), (1, sasl("SCRAM-SHA-512")), (2, tls.clone()), (2, inline)];
+    for ((listener, login), reader) in logins.iter().flat_map(|login| [(login, NATIVE), (login, LIBRDKAFKA)]) {
+        let job = job(&(table("login", *listener, &[BOUNDED, login, reader]) + reading::TOTALS));
+        let pipeline = job.secret("jaas", "M required username=tiderace password='tiderace-secret';").start().unwrap();
+        ended(&pipeline).unwrap();
+        assert_eq!(view(&pipeline), ["3 3"], "{reader}");
+    }
     let error = run(job(&(table("login", 2, &[&tls.replace("ca.crt", "client.crt")]) + "SELECT n FROM t;"))).unwrap_err();
     assert_eq!(error.code, Code::BrokerRefuses, "{error}");
+}
+
+#[test]
+fn the_native_reader_verifies_the_brokers_certificate() {
+    let file = |name: &str| SHARED.home.join("kafka/tls").join(name).display().to_string();
+    let connect = |authority: Option<&str>| {
+        let mut config = rdkafka::ClientConfig::new();
+        config.set("security.protocol", "SSL").set("ssl.certificate.location", file("client.crt"));
+        config
+            .set("ssl.key.location", file("client.key"))
+            .extend(authority.map(|name| ("ssl.ca.location".to_owned(), file(name))));
+        let address = Address { host: "127.0.0.1".to_owned(), port: SHARED.port + 2 };
+        Dialer::new(config, &Default::default()).unwrap().connect(&address).err()
+    };
+    assert!(connect(Some("ca.crt")).is_none());
+    for authority in [Some("client.crt"), None] {
+        assert!(matches!(connect(authority), Some(Failure::Login(reason)) if reason.contains("certificate verify failed")));
+    }
 }
 
 fn unsigned_token(lifetime_s: i64) -> String {
@@ -107,8 +142,11 @@ fn sources_and_sinks_send_their_sasl_extensions() {
 fn tokens_are_fetched_and_renewed() {
     let (url, requests) = mock(|_| format!(r#"{{"access_token":"{}"}}"#, unsigned_token(6)));
     SHARED.topic("tokens", 1);
-    let table =
-        table("tokens", 1, &[&sasl("OAUTHBEARER"), &format!("'properties.sasl.oauthbearer.token.endpoint.url' = '{url}'")]);
+    let table = table(
+        "tokens",
+        1,
+        &[NATIVE, &sasl("OAUTHBEARER"), &format!("'properties.sasl.oauthbearer.token.endpoint.url' = '{url}'")],
+    );
     let job = job(&format!("{table} CREATE MATERIALIZED VIEW v AS SELECT n FROM t;"));
     let pipeline = job.secret("jaas", "Module required clientId=me clientSecret=\"word\" scope=\"read\";").start().unwrap();
     for _ in 0..2 {

@@ -14,6 +14,7 @@ mod offsets;
 mod process;
 #[path = "../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;
+mod readers;
 mod reading;
 mod rescale;
 mod statements;

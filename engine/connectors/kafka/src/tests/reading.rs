@@ -96,31 +96,36 @@ fn latest_is_looked_up_once_and_new_partitions_and_topics_are_read_from_their_st
 
 #[test]
 fn records_that_are_gone_stop_the_job_or_are_counted() {
+    lose_records("gone", readers::NATIVE);
+    lose_records("gone-c", readers::LIBRDKAFKA);
+}
+
+fn lose_records(topic: &str, reader: &str) {
     let (broker, directory, options) = (&*SHARED, tempfile::tempdir().unwrap(), AdminOptions::new());
-    broker.topic("gone", 1);
-    let table = |more: &[&str]| broker.table("t (n BIGINT)", "gone", more) + TOTALS;
+    broker.topic(topic, 1);
+    let table = |more: &[&str]| broker.table("t (n BIGINT)", topic, &[more, &[reader]].concat()) + TOTALS;
     let (strict, lenient) = (table(&[]), table(&["'scan.on-data-loss' = 'continue'"]));
     let fails =
         |error: Diagnostic, with: &str| assert!(error.code == Code::RecordsGone && error.message.contains(with), "{error}");
     let beyond = table(&["'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:99'"]);
     fails(run(job(&beyond)).unwrap_err(), "it ends at 0");
     kept(&strict, directory.path()).start().unwrap().stop().unwrap();
-    broker.send_numbers("gone", 1, 0..10);
-    done(broker.admin.delete_records(&list([("gone", 0, Offset::Offset(7))]).unwrap(), &options)).unwrap();
+    broker.send_numbers(topic, 1, 0..10);
+    done(broker.admin.delete_records(&list([(topic, 0, Offset::Offset(7))]).unwrap(), &options)).unwrap();
     fails(run(kept(&strict, directory.path())).unwrap_err(), "7 records are lost");
     let continues = kept(&lenient, directory.path()).start().unwrap();
     until(|| view(&continues) == ["3 24"]);
     assert!(status(&continues, "t").counts.contains(&("gone", 7)));
     let stops = job(&strict).name("other").start().unwrap();
-    done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
-    broker.topic("gone", 1);
-    broker.send_numbers("gone", 1, 100..102);
-    fails(ended(&stops).unwrap_err(), "gone/0");
+    done(broker.admin.delete_topics(&[topic], &options)).unwrap();
+    broker.topic(topic, 1);
+    broker.send_numbers(topic, 1, 100..102);
+    fails(ended(&stops).unwrap_err(), &format!("{topic}/0"));
     until(|| view(&continues) == ["5 225"]);
     continues.stop().unwrap();
-    done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
-    broker.topic("gone", 1);
-    broker.send_numbers("gone", 1, 0..50);
+    done(broker.admin.delete_topics(&[topic], &options)).unwrap();
+    broker.topic(topic, 1);
+    broker.send_numbers(topic, 1, 0..50);
     fails(run(kept(&strict, directory.path())).unwrap_err(), "was recreated");
 }
 
@@ -231,16 +236,18 @@ fn a_silent_partition_holds_the_watermark_and_is_named_and_an_empty_one_does_not
 #[test]
 fn a_partition_that_is_paused_for_being_ahead_loses_nothing() {
     let broker = &*SHARED;
-    broker.topic("ahead", 2);
-    broker.send_numbers("ahead", 1, 0..1);
-    broker.send("ahead", (0..3000).map(|n| (1, "k".repeat(10_000), format!("{{\"n\":{}}}", 1000 + n))));
-    let sql = broker.table(TIMED, "ahead", &["'scan.watermark.alignment.max-drift' = '1 min'"]) + TOTALS;
-    let pipeline = job(&sql).start().unwrap();
-    until(|| pipeline.progress().node("t").unwrap().bytes_read > 8_300_000);
-    pipeline.flush().unwrap();
-    assert!(status(&pipeline, "t").behind > Some(500));
-    broker.send_numbers("ahead", 1, 5000..5001);
-    until(|| view(&pipeline) == [format!("3002 {}", (1000..4000).sum::<i64>() + 5000)]);
+    for (topic, reader) in [("ahead", readers::NATIVE), ("ahead-c", readers::LIBRDKAFKA)] {
+        broker.topic(topic, 2);
+        broker.send_numbers(topic, 1, 0..1);
+        broker.send(topic, (0..3000).map(|n| (1, "k".repeat(10_000), format!("{{\"n\":{}}}", 1000 + n))));
+        let sql = broker.table(TIMED, topic, &["'scan.watermark.alignment.max-drift' = '1 min'", reader]) + TOTALS;
+        let pipeline = job(&sql).start().unwrap();
+        until(|| pipeline.progress().node("t").unwrap().bytes_read > 8_300_000);
+        pipeline.flush().unwrap();
+        assert!(status(&pipeline, "t").behind > Some(500));
+        broker.send_numbers(topic, 1, 5000..5001);
+        until(|| view(&pipeline) == [format!("3002 {}", (1000..4000).sum::<i64>() + 5000)]);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::broker::{ASK, Broker};
 use super::exactly_once::{EARLIEST, ONCE, catch_up};
 use super::fencing;
 use super::process::Process;
+use super::readers::{LIBRDKAFKA, NATIVE};
 use super::workers::{Pause, begun, prepare};
 use super::*;
 
@@ -127,9 +128,9 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
     first.topic_on("__consumer_offsets", &[&[1], &[2], &[1], &[2]]);
     fencing::await_coordinators(first);
     ["led", "led-once", "led-plain"].iter().for_each(|topic| first.topic_on(topic, &[&[2, 1], &[1, 2]]));
-    let copy = |topic: &str, guarantee| {
+    let copy = |topic: &str, guarantee, reader| {
         let sink = first.table("o (n BIGINT)", topic, &[guarantee, "'sink.partitioner' = 'round-robin'"]);
-        let sql = first.table("t (n BIGINT)", "led", &[EARLIEST]) + &sink + "INSERT INTO o SELECT n FROM t;";
+        let sql = first.table("t (n BIGINT)", "led", &[EARLIEST, reader]) + &sink + "INSERT INTO o SELECT n FROM t;";
         kept(&sql, &directory.path().join(topic)).start().unwrap()
     };
     let mut cases: Vec<Case> = std::thread::scope(|scope| {
@@ -141,7 +142,7 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
             .map(|case| case.join().unwrap())
             .collect()
     });
-    let copies = [copy("led-once", ONCE), copy("led-plain", "'sink.delivery-guarantee' = 'at-least-once'")];
+    let copies = [copy("led-once", ONCE, NATIVE), copy("led-plain", "'sink.delivery-guarantee' = 'at-least-once'", LIBRDKAFKA)];
     let workers = paused_workers(first, directory.path());
     let upserts = paused_upserts(first);
     first.send_numbers("led", 2, 0..100);

@@ -1,0 +1,310 @@
+//! Fetches a core's partitions from their leaders, on the reader's own thread.
+//!
+//! One response is decoded at a time. Each broker's next fetch is sent before that, and waits in the socket.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataResponse};
+use rdkafka::ClientConfig;
+use uuid::Uuid;
+
+use super::backoff::Backoff;
+use super::broker::{Broker, Requested};
+use super::chunk::{Chunk, Scratch};
+use super::cursor::{Cursor, Rules};
+use super::lookup::Lookup;
+use super::{Feed, Read};
+use crate::client::REQUEST;
+use crate::error::Result;
+use crate::login::Login;
+use crate::protocol::dialer::{Address, Dialer};
+use crate::protocol::{Failure, connection};
+use crate::source::fetched::Wanted;
+use crate::source::intake::Intake;
+use crate::source::offset::{self, PartitionOffset};
+
+/// After this many failed connections before the first fetch, librdkafka is given a try.
+const FIRST_FAILURES_MAX: u32 = 10;
+
+/// librdkafka's settings, with its defaults and its spelling of values.
+struct Settings {
+    request: FetchRequest,
+    partition_bytes_max: i32,
+    rules: Rules,
+    /// How long a broker may hold a fetch.
+    wait: Duration,
+    /// How much longer it may be silent.
+    timeout: Duration,
+    backoff: Backoff,
+    lookup_interval: Duration,
+}
+
+impl Settings {
+    fn read(config: &ClientConfig) -> Option<Self> {
+        let config = config.create_native_config().ok()?;
+        let number = |name| config.get(name).ok()?.parse::<i32>().ok();
+        let time = |name| Some(Duration::from_millis(number(name)?.try_into().ok()?));
+        let rules = Rules {
+            reads_committed: config.get("isolation.level").ok()? == "read_committed",
+            checks_crcs: config.get("check.crcs").ok()? == "true",
+        };
+        Some(Self {
+            request: FetchRequest::default()
+                .with_max_wait_ms(number("fetch.wait.max.ms")?)
+                .with_min_bytes(number("fetch.min.bytes")?)
+                .with_max_bytes(number("fetch.max.bytes")?)
+                .with_isolation_level(rules.reads_committed.into()),
+            partition_bytes_max: number("max.partition.fetch.bytes")?,
+            rules,
+            wait: time("fetch.wait.max.ms")?,
+            timeout: time("socket.timeout.ms")?,
+            backoff: Backoff::new(time("reconnect.backoff.ms")?, time("reconnect.backoff.max.ms")?),
+            lookup_interval: time("topic.metadata.refresh.interval.ms")?,
+        })
+    }
+}
+
+pub struct Fetcher {
+    dialer: Arc<Dialer>,
+    settings: Settings,
+    wants_headers: bool,
+    /// By [`offset::number`].
+    cursors: BTreeMap<u64, Cursor>,
+    /// The id that each topic had at its first lookup; nil before.
+    topics: BTreeMap<String, Uuid>,
+    brokers: BTreeMap<i32, Broker>,
+    lookup: Lookup,
+    lookup_failure: Option<String>,
+    /// The rest of the last response.
+    chunks: VecDeque<(u64, Chunk)>,
+    scratch: Scratch,
+    responses: u64,
+    /// The broker of the last response. The others come first, so that none starves.
+    last_broker: i32,
+    /// How many more connections may fail before it gives up; `None` if it never does.
+    failures_left: Option<u32>,
+}
+
+impl Fetcher {
+    /// `may_give_up`: report brokers that can't be reached or logged in to as unsupported, until a fetch has succeeded.
+    pub fn new(config: ClientConfig, login: &Arc<Login>, wanted: Wanted, may_give_up: bool) -> Result<Self, Failure> {
+        if config.get("client.rack").is_some_and(|rack| !rack.is_empty()) {
+            return Err(Failure::Unsupported("'properties.client.rack' asks for fetches from followers".to_owned()));
+        }
+        let settings = Settings::read(&config).ok_or_else(|| Failure::Unsupported("a client setting is invalid".to_owned()))?;
+        let dialer = Arc::new(Dialer::new(config, login)?);
+        Ok(Self {
+            lookup: Lookup::new(&dialer, settings.backoff.clone(), settings.lookup_interval),
+            dialer,
+            settings,
+            wants_headers: wanted.headers,
+            cursors: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            brokers: BTreeMap::new(),
+            lookup_failure: None,
+            chunks: VecDeque::new(),
+            scratch: Scratch::default(),
+            responses: 0,
+            last_broker: 0,
+            failures_left: may_give_up.then_some(FIRST_FAILURES_MAX),
+        })
+    }
+
+    /// Takes a response, if there is one, and sends what is due; returns whether there was one. An error is the reason to give up.
+    fn advance(&mut self) -> Result<bool, String> {
+        match self.lookup.result() {
+            Some(Ok(response)) => self.learn(response)?,
+            Some(Err(failure)) => self.lookup_failure = Some(format!("cannot look up leaders: {}", self.tolerate(failure)?)),
+            None => {}
+        }
+        let has_received = self.receive()?;
+        self.send()?;
+        if !self.topics.is_empty() && self.lookup.is_due() {
+            self.lookup.start(self.topics.keys(), self.brokers.values().map(|broker| broker.address.clone()));
+        }
+        Ok(has_received)
+    }
+
+    /// The failure's text, as an error if it is the reason to give up.
+    fn tolerate(&mut self, failure: Failure) -> Result<String, String> {
+        match (failure, &mut self.failures_left) {
+            (Failure::Unsupported(reason), _) | (Failure::Login(reason), Some(_)) | (Failure::Network(reason), Some(0)) => {
+                Err(reason)
+            }
+            (Failure::Network(reason) | Failure::Login(reason), left) => {
+                *left = left.map(|left| left - 1);
+                Ok(reason)
+            }
+        }
+    }
+
+    fn lose(&mut self, id: i32, failure: Failure) -> Result<(), String> {
+        let reason = self.tolerate(failure)?;
+        self.lookup.is_needed = true;
+        self.brokers.entry(id).and_modify(|broker| broker.failure = Some(format!("broker {}: {reason}", broker.address)));
+        Ok(())
+    }
+
+    fn learn(&mut self, response: MetadataResponse) -> Result<(), String> {
+        self.lookup_failure = None;
+        let mut old = std::mem::take(&mut self.brokers);
+        for listed in response.brokers {
+            let (id, address) = (listed.node_id.0, Address { host: listed.host.to_string(), port: listed.port as u16 });
+            let same = old.remove(&id).filter(|broker| broker.address == address);
+            self.brokers.insert(id, same.unwrap_or_else(|| Broker::new(address, self.settings.backoff.clone())));
+        }
+        for topic in response.topics {
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            let Some(id) = self.topics.get_mut(name) else { continue };
+            let error = ResponseError::try_from_code(topic.error_code);
+            if error.is_none() && topic.topic_id.is_nil() {
+                return Err(format!("topic '{name}' has no id"));
+            }
+            if id.is_nil() {
+                *id = topic.topic_id;
+            }
+            // The assigner decides about a topic that was deleted or recreated.
+            if let Some(error) = error.or((*id != topic.topic_id).then_some(ResponseError::InconsistentTopicId)) {
+                self.cursors.values_mut().filter(|cursor| cursor.topic == name).for_each(|cursor| cursor.fail(error));
+                continue;
+            }
+            for partition in topic.partitions {
+                let Some(cursor) = self.cursors.get_mut(&offset::number(name, partition.partition_index)) else { continue };
+                cursor.set_leader(Some(partition.leader_id.0).filter(|id| self.brokers.contains_key(id)), partition.leader_epoch);
+            }
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self) -> Result<bool, String> {
+        let Settings { wait, timeout, .. } = self.settings;
+        let in_turn = self.brokers.range(self.last_broker.saturating_add(1)..).chain(self.brokers.range(..=self.last_broker));
+        for id in Vec::from_iter(in_turn.filter(|(_, broker)| broker.fetching().is_some()).map(|(id, _)| *id)) {
+            let Some(broker) = self.brokers.get_mut(&id) else { continue };
+            match broker.receive(wait + timeout) {
+                Ok(Some((response, requested))) => {
+                    self.accept(id, response, &requested);
+                    return Ok(true);
+                }
+                // Its partitions may have moved long before the request times out.
+                Ok(None) => self.lookup.is_needed |= broker.fetching().is_some_and(|one| one.silent_for() > wait + REQUEST),
+                Err(failure) => self.lose(id, failure)?,
+            }
+        }
+        Ok(false)
+    }
+
+    fn accept(&mut self, broker: i32, response: FetchResponse, requested: &Requested) {
+        (self.last_broker, self.failures_left) = (broker, None);
+        self.responses += 1;
+        if let Some(error) = ResponseError::try_from_code(response.error_code) {
+            self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)).for_each(|cursor| cursor.fail(error));
+        }
+        for topic in response.responses {
+            for data in topic.partitions {
+                let Some(&(number, offset)) = requested.get(&(topic.topic_id, data.partition_index)) else { continue };
+                let is_current = |cursor: &&mut Cursor| cursor.leader() == Some(broker) && cursor.offset() == offset;
+                let Some(cursor) = self.cursors.get_mut(&number).filter(is_current).filter(|one| one.is_active()) else {
+                    continue;
+                };
+                let chunk = cursor.accept(data, self.settings.rules);
+                if chunk.batches.is_some() {
+                    cursor.served = self.responses;
+                }
+                self.chunks.extend((!chunk.is_empty()).then_some((number, chunk)));
+            }
+        }
+    }
+
+    fn send(&mut self) -> Result<(), String> {
+        let mut by_leader = BTreeMap::<i32, Vec<(u64, &Cursor)>>::new();
+        for (number, cursor) in self.cursors.iter().filter(|(_, cursor)| cursor.is_active()) {
+            match cursor.leader().and_then(|id| self.brokers.get_key_value(&id)) {
+                Some((id, broker)) if broker.fetching().is_none() => by_leader.entry(*id).or_default().push((*number, cursor)),
+                Some(_) => {}
+                None => self.lookup.is_needed = true,
+            }
+        }
+        let mut failures = Vec::new();
+        for (id, cursors) in by_leader {
+            let Some(broker) = self.brokers.get_mut(&id).filter(|broker| broker.may_fetch()) else { continue };
+            let sent = broker.fetch(&self.dialer, || request(cursors, &self.topics, &self.settings));
+            failures.extend(sent.err().map(|failure| (id, failure)));
+        }
+        failures.into_iter().try_for_each(|(id, failure)| self.lose(id, failure))
+    }
+}
+
+/// A broker fills its response in the order of the request, so the partitions that have waited longest come first.
+fn request(mut cursors: Vec<(u64, &Cursor)>, topics: &BTreeMap<String, Uuid>, settings: &Settings) -> (FetchRequest, Requested) {
+    cursors.sort_by_key(|(_, cursor)| cursor.served);
+    let (mut request, mut requested) = (settings.request.clone(), Requested::with_capacity(cursors.len()));
+    for run in cursors.chunk_by(|(_, a), (_, b)| a.topic == b.topic) {
+        let id = topics.get(&run[0].1.topic).copied().unwrap_or_default();
+        requested.extend(run.iter().map(|(number, cursor)| ((id, cursor.partition), (*number, cursor.offset()))));
+        let partitions = run.iter().map(|(_, cursor)| {
+            FetchPartition::default()
+                .with_partition(cursor.partition)
+                .with_current_leader_epoch(cursor.leader_epoch)
+                .with_fetch_offset(cursor.offset())
+                .with_partition_max_bytes(settings.partition_bytes_max)
+        });
+        request.topics.push(FetchTopic::default().with_topic_id(id).with_partitions(partitions.collect()));
+    }
+    (request, requested)
+}
+
+impl Feed for Fetcher {
+    fn assign(&mut self, partitions: &[(&PartitionOffset, i64)]) -> Result<()> {
+        for (position, first) in partitions {
+            self.topics.entry(position.topic.clone()).or_default();
+            self.cursors.insert(position.number(), Cursor::new(position.topic.clone(), position.partition, *first));
+        }
+        Ok(())
+    }
+
+    fn set_paused(&mut self, partition: &PartitionOffset, is_paused: bool) -> Result<()> {
+        self.cursors.entry(partition.number()).and_modify(|cursor| cursor.is_paused = is_paused);
+        Ok(())
+    }
+
+    fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read> {
+        let deadline = Instant::now() + wait;
+        while intake.taken.has_room() {
+            if let Some((number, chunk)) = self.chunks.front_mut() {
+                let read = intake.partition(*number, |inlet| chunk.deliver(inlet, self.wants_headers, &mut self.scratch));
+                match read.transpose()? {
+                    Some(Read::Drained) | None => drop(self.chunks.pop_front()),
+                    Some(read) => return Ok(read),
+                }
+                continue;
+            }
+            let has_received = match self.advance() {
+                Ok(has_received) => has_received,
+                Err(reason) => return Ok(Read::Unsupported(reason)),
+            };
+            let left = deadline.saturating_duration_since(Instant::now());
+            if self.chunks.is_empty() && (left.is_zero() || intake.taken.items > 0) {
+                return Ok(Read::Drained);
+            }
+            if !has_received {
+                connection::wait(self.brokers.values().filter_map(Broker::fetching), left);
+            }
+        }
+        Ok(Read::Full)
+    }
+
+    fn waits_for(&self) -> Option<String> {
+        self.cursors.values().filter(|cursor| cursor.is_active()).find_map(|cursor| {
+            let reason = match cursor.leader().and_then(|id| self.brokers.get(&id)) {
+                Some(broker) => broker.failure.clone(),
+                None => self.lookup_failure.clone().or_else(|| cursor.failure.map(|error| error.to_string())),
+            };
+            reason.map(|reason| format!("partition {}/{}: {reason}", cursor.topic, cursor.partition))
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! Blocking work on a thread of its own, so that one slow broker doesn't hold up the others' records.
+
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+
+use crate::protocol::Failure;
+
+/// Dropping it leaves the work to end by its own timeouts.
+pub struct Task<T>(Receiver<Result<T, Failure>>);
+
+impl<T: Send + 'static> Task<T> {
+    pub fn start(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Self {
+        let (sender, receiver) = sync_channel(1);
+        // Without a thread the channel closes, which `result` reports.
+        drop(std::thread::Builder::new().name("kafka-connect".to_owned()).spawn(move || drop(sender.send(work()))));
+        Self(receiver)
+    }
+
+    /// `None` while it runs.
+    pub fn result(&self) -> Option<Result<T, Failure>> {
+        match self.0.try_recv() {
+            Ok(result) => Some(result),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Disconnected) => Some(Err(Failure::Network("cannot start a thread".to_owned()))),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Sorts what a feed delivers during one poll into the reader's partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use rdkafka::error::RDKafkaErrorCode;
+
+use super::fetched::{Fetched, Record};
+use super::partition::{Needs, Partition};
+use crate::error::Result;
+
+/// A poll takes no more records when it has this many bytes.
+pub const POLL_BYTES: usize = 1 << 20;
+
+/// What a poll has taken so far.
+pub struct Taken {
+    /// Records and events.
+    pub items: usize,
+    pub items_max: usize,
+    /// The size of keys and values.
+    pub bytes: usize,
+}
+
+impl Taken {
+    pub fn has_room(&self) -> bool {
+        self.items < self.items_max && self.bytes < POLL_BYTES
+    }
+}
+
+/// Borrows the reader's fields of the same names.
+pub struct Intake<'a> {
+    pub partitions: &'a mut BTreeMap<u64, Partition>,
+    pub touched: &'a mut BTreeSet<u64>,
+    pub doubted: &'a mut BTreeSet<u64>,
+    pub spare: &'a mut Fetched,
+    pub needs: &'a mut Needs,
+    pub fetch_error: &'a mut Option<(u64, String)>,
+    pub waited: Duration,
+    pub taken: Taken,
+}
+
+impl Intake<'_> {
+    /// Has `deliver` pass on consecutive items of one partition; `None` if the reader doesn't have that partition.
+    pub fn partition<T>(&mut self, number: u64, deliver: impl FnOnce(&mut Inlet<'_>) -> T) -> Option<T> {
+        let partition = self.partitions.get_mut(&number)?;
+        if partition.records.is_empty() {
+            partition.records = std::mem::take(self.spare);
+        }
+        self.fetch_error.take_if(|(of, _)| *of == number);
+        let buffered_bytes = partition.records.bytes();
+        let mut inlet = Inlet { partition, needs: self.needs, taken: &mut self.taken, error: None };
+        let result = deliver(&mut inlet);
+        if let Some(error) = inlet.error {
+            *self.fetch_error = Some((number, format!("partition {}: {error}", partition.split.start.name())));
+        }
+        self.doubted.extend((!partition.gaps.is_empty()).then_some(number));
+        if partition.records.bytes() > buffered_bytes {
+            (partition.watermarking.is_idle, partition.watermarking.active_at) = (false, self.waited);
+            partition.split.needs_probe.store(false, Relaxed);
+        }
+        partition.last_received = Some(Instant::now());
+        self.touched.insert(number);
+        Some(result)
+    }
+}
+
+/// Takes one partition's records and events, in order.
+pub struct Inlet<'a> {
+    partition: &'a mut Partition,
+    needs: &'a mut Needs,
+    taken: &'a mut Taken,
+    /// An error that the feed can recover from.
+    error: Option<RDKafkaErrorCode>,
+}
+
+impl Inlet<'_> {
+    /// Returns whether the poll has room for more.
+    #[inline]
+    pub fn record(&mut self, record: &Record<'_>) -> bool {
+        self.partition.take(record, self.needs);
+        self.taken.items += 1;
+        self.taken.bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+        self.taken.has_room()
+    }
+
+    /// Nothing can be read from `offset` on, for now.
+    pub fn end(&mut self, offset: i64) {
+        self.taken.items += 1;
+        self.partition.reach_end(offset, self.needs);
+    }
+
+    pub fn error(&mut self, error: RDKafkaErrorCode, offset: i64) -> Result<()> {
+        self.taken.items += 1;
+        self.error = self.partition.fail(error, offset)?.or(self.error);
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! The native reader and librdkafka deliver the same records.
+
+use std::os::unix::fs::FileExt;
+
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+use super::broker::{Broker, SHARED};
+use super::*;
+use crate::error::Code;
+
+pub const NATIVE: &str = "'scan.reader' = 'native'";
+pub const LIBRDKAFKA: &str = "'scan.reader' = 'librdkafka'";
+
+const TABLE: &str = "t (k STRING, v STRING, p INT METADATA FROM 'partition', o BIGINT METADATA FROM 'offset',
+    e INT METADATA FROM 'leader-epoch', ts TIMESTAMP_LTZ(3) METADATA FROM 'timestamp', kind STRING METADATA FROM 'timestamp-type',
+    h ARRAY<ROW<`key` STRING, `value` BYTES>> METADATA FROM 'header-list')";
+const RAW: &str = "'key.format' = 'raw', 'key.fields' = 'k', 'value.format' = 'raw', 'value.fields-include' = 'EXCEPT_KEY'";
+
+/// All rows with their metadata, once both readers agree on them.
+fn read_both(broker: &Broker, topic: &str, options: &[&str]) -> Vec<String> {
+    let [native, reference] = [NATIVE, LIBRDKAFKA].map(|reader| {
+        let table = broker.table(TABLE, topic, &[options, &[RAW, BOUNDED, reader]].concat());
+        select(&table, "SELECT * FROM t", 1 + random(3) as usize)
+    });
+    assert!(native == reference, "{topic}, {options:?}: {:?}", native.iter().zip(&reference).find(|(a, b)| a != b));
+    native
+}
+
+/// Records of many sizes for three partitions, with and without keys and headers.
+fn send(producer: &BaseProducer, topic: &str, numbers: std::ops::Range<i64>) {
+    for n in numbers {
+        let (key, value) = (format!("k{}", n % 50), format!("{n}{}", "é".repeat((n * n % 300) as usize)));
+        let headers = [Some("x"), None].into_iter().take((n % 3) as usize);
+        let headers = headers.fold(OwnedHeaders::new(), |all, value| all.insert(Header { key: "same", value }));
+        let record = BaseRecord::to(topic).partition((n % 3) as i32).timestamp(1_700_000_000_000 - n * 7919 % 100_000);
+        producer.send(BaseRecord { key: (n % 7 > 0).then_some(&key), ..record.payload(&value).headers(headers) }).unwrap();
+    }
+    producer.flush(TEST_TIMEOUT).unwrap();
+}
+
+#[test]
+fn every_codec_is_read_from_producers_and_from_the_broker() {
+    // The broker compresses with Java's libraries, whose Snappy has its own framing.
+    for (codec, is_of_broker) in ["gzip", "snappy", "lz4", "zstd"].into_iter().flat_map(|codec| [(codec, false), (codec, true)]) {
+        let topic = &format!("codec-{codec}-{is_of_broker}");
+        let of_broker = [("compression.type", codec), ("message.timestamp.type", "LogAppendTime")];
+        SHARED.topic_with(topic, 3, if is_of_broker { &of_broker } else { &[] });
+        let mut config = SHARED.config();
+        config.set("compression.type", if is_of_broker { "none" } else { codec }).set("linger.ms", "100");
+        send(&config.create().unwrap(), topic, 0..1000);
+        assert_eq!(read_both(&SHARED, topic, &[]).len(), 1000, "{topic}");
+    }
+}
+
+#[test]
+fn interleaved_transactions_are_read_alike_with_any_fetch_size_start_and_isolation() {
+    let topic = "interleaved";
+    SHARED.topic(topic, 3);
+    let producers = ["a", "b"].map(|name| -> BaseProducer {
+        let mut config = SHARED.config();
+        config.set("transactional.id", format!("{topic}-{name}")).set("batch.num.messages", "4").create().unwrap()
+    });
+    producers.iter().for_each(|producer| producer.init_transactions(TEST_TIMEOUT).unwrap());
+    let mut committed = 0;
+    // Each combination of commit and abort follows another.
+    for round in 0..8 {
+        producers.iter().for_each(|producer| producer.begin_transaction().unwrap());
+        (0..4).for_each(|turn| send(&producers[turn as usize % 2], topic, round * 80 + turn * 20..round * 80 + turn * 20 + 20));
+        for (at, producer) in producers.iter().enumerate() {
+            if (round >> at) & 1 == 1 {
+                producer.commit_transaction(TEST_TIMEOUT).unwrap();
+                committed += 40;
+            } else {
+                producer.abort_transaction(TEST_TIMEOUT).unwrap();
+            }
+        }
+    }
+    assert_eq!(SHARED.read(topic, 3).len(), committed);
+    // Smaller than most batches, so that responses are cut off.
+    let small = "'properties.fetch.max.bytes' = '1500', 'properties.max.partition.fetch.bytes' = '1000'";
+    let later = "'scan.startup.mode' = 'specific-offsets',
+        'scan.startup.specific-offsets' = 'partition:0,offset:33;partition:1,offset:61;partition:2,offset:130'";
+    assert_eq!(read_both(&SHARED, topic, &[]).len(), committed);
+    assert_eq!(read_both(&SHARED, topic, &[small]).len(), committed);
+    assert_eq!(read_both(&SHARED, topic, &["'properties.isolation.level' = 'read_uncommitted'"]).len(), 640);
+    assert!((1..committed).contains(&read_both(&SHARED, topic, &[later, small]).len()));
+}
+
+#[test]
+fn a_compacted_topic_is_read_alike() {
+    let settings = [("cleanup.policy", "compact"), ("segment.ms", "100"), ("min.cleanable.dirty.ratio", "0")];
+    SHARED.topic_with("thinned", 1, &settings);
+    SHARED.send("thinned", (0..500).map(|n| (0, format!("k{}", n * n % 101), n.to_string())));
+    std::thread::sleep(Duration::from_millis(200));
+    // It starts a new segment, so that the first can be cleaned.
+    SHARED.send("thinned", [(0, "last", "500")]);
+    until(|| SHARED.read("thinned", 1).len() == 52);
+    assert_eq!(read_both(&SHARED, "thinned", &[]).len(), 52);
+}
+
+#[test]
+fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
+    let (broker, sum) = (&*SHARED, "SELECT count(*) AS c, sum(n) AS s FROM t");
+    broker.topic("takeover", 1);
+    let rack = "'properties.client.rack' = 'a'";
+    let table = |options: &[&str]| broker.table("t (n BIGINT)", "takeover", &[options, &[BOUNDED]].concat());
+    let refusal = |options: &[&str]| run(job(&(table(options) + reading::TOTALS))).unwrap_err();
+    [0..10, 10..29, 29..30].into_iter().for_each(|numbers| broker.send_numbers("takeover", 1, numbers));
+    assert_eq!(select(&table(&[rack]), sum, 1), ["30 435"]);
+    let error = refusal(&[rack, NATIVE]);
+    assert!(error.code == Code::InvalidOption && error.message.contains("client.rack"), "{error}");
+
+    // The native reader has delivered the first batches when it finds the last one in a format from before Kafka 0.11.
+    let path = broker.home.join("kafka/data/takeover-0/00000000000000000000.log");
+    let log = std::fs::read(&path).unwrap();
+    let after = |at: &usize| Some(at + 12 + u32::from_be_bytes(*log.get(at + 8..)?.first_chunk()?) as usize);
+    let body = std::iter::successors(Some(0), after).filter(|at| *at < log.len()).last().unwrap() + 12;
+    let message = message_of_format_1(r#"{"n":1029}"#, log.len() - body);
+    std::fs::File::options().write(true).open(&path).unwrap().write_all_at(&message, body as u64).unwrap();
+    assert_eq!(select(&table(&[]), sum, 1), ["30 1435"]);
+    let error = refusal(&[NATIVE]);
+    assert!(error.message.contains("message format 1"), "{error}");
+}
+
+/// Checksum, format, attributes, timestamp, no key, and the value, padded so that all has `size` bytes.
+fn message_of_format_1(value: &str, size: usize) -> Vec<u8> {
+    let value = format!("{value:0$}", size - 22);
+    let checked = [&[1, 0][..], &[0; 8], &[0xff; 4], &(value.len() as u32).to_be_bytes(), value.as_bytes()].concat();
+    let mut crc = flate2::Crc::new();
+    crc.update(&checked);
+    [&crc.sum().to_be_bytes(), &checked[..]].concat()
+}
