@@ -6,7 +6,6 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Locale;
 import java.util.Set;
 import java.util.zip.GZIPInputStream;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
@@ -40,8 +39,8 @@ import org.apache.flink.table.types.logical.RowType;
  */
 public final class Replay implements DynamicTableSourceFactory {
     private static final long LOOP_STEP = 20_000;
-    /** Seconds of CPU. The job is warm when the compilers took less than CALM of a step. */
-    private static final double STEP = 2, WARM_UP_MAX = 24, MEASURED = 8, CALM = 0.15;
+    /** Seconds of CPU. */
+    private static final double MEASURED = 8;
 
     private static Path events;
     private static String[] moving;
@@ -53,21 +52,11 @@ public final class Replay implements DynamicTableSourceFactory {
         String[] query = section(script, args[3]), head = query[0].split(" ");
         events = Path.of(args[1]);
         moving = head[2].split(",");
-        Configuration conf = new Configuration();
-        conf.setString("parallelism.default", "1");
-        conf.setString("pipeline.object-reuse", "true");
-        conf.setString("rest.bind-address", "localhost");
-        conf.setString("rest.bind-port", "0");
-        conf.setString("io.tmp.dirs", args[2]);
-        conf.setString("table.local-time-zone", "UTC");
+        Configuration conf = Meter.oneCore(args[2]);
         var tables = StreamTableEnvironment.create(StreamExecutionEnvironment.getExecutionEnvironment(conf));
         String sql = (section(script, head[1])[1] + query[1]).replace("${folder}", args[2]);
         sql = sql.replace("${source}", "'connector' = 'replay'").replace("${sink}", "'connector' = 'blackhole'");
-        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
-            System.err.println(error);
-            Runtime.getRuntime().halt(1);
-        });
-        new Thread(Replay::measure).start();
+        Meter.start(() -> replayed, MEASURED);
         for (String statement : sql.strip().split(";")) tables.executeSql(statement).await();
     }
 
@@ -75,49 +64,6 @@ public final class Replay implements DynamicTableSourceFactory {
     private static String[] section(String script, String name) {
         for (String section : script.split("\n--- ")) if (section.split("\\s", 2)[0].equals(name)) return section.split("\n", 2);
         throw new IllegalArgumentException("no section " + name);
-    }
-
-    private record Sample(long events, double cpu, double compiling) {}
-
-    private static void measure() {
-        try {
-            while (replayed == 0) Thread.sleep(100);
-            Sample first = sampleAt(0), from = first, before;
-            do {
-                before = from;
-                from = sampleAt(before.cpu + STEP);
-            } while (from.compiling - before.compiling > CALM * STEP && from.cpu - first.cpu < WARM_UP_MAX);
-            Sample to = sampleAt(from.cpu + MEASURED);
-            System.err.println("from " + from + " to " + to);
-            double seconds = to.cpu - from.cpu - (to.compiling - from.compiling);
-            System.out.printf(Locale.ROOT, "%.4f%n", (to.events - from.events) / seconds / 1e6);
-            Runtime.getRuntime().halt(0);
-        } catch (IOException | InterruptedException error) {
-            throw new IllegalStateException(error);
-        }
-    }
-
-    /** Waits until the process has used so many seconds. */
-    private static Sample sampleAt(double cpu) throws IOException, InterruptedException {
-        Path process = Path.of("/proc/self/stat");
-        while (seconds(Files.readString(process)) < cpu) Thread.sleep(200);
-        double compiling = 0;
-        try (var threads = Files.newDirectoryStream(Path.of("/proc/self/task"))) {
-            for (Path thread : threads) {
-                try {
-                    String stat = Files.readString(thread.resolve("stat"));
-                    if (stat.contains("CompilerThre")) compiling += seconds(stat);
-                } catch (IOException ended) {
-                    // The compilers' threads never end.
-                }
-            }
-        }
-        return new Sample(replayed, seconds(Files.readString(process)), compiling);
-    }
-
-    private static double seconds(String stat) {
-        String[] fields = stat.substring(stat.lastIndexOf(')') + 2).split(" ");
-        return (Long.parseLong(fields[11]) + Long.parseLong(fields[12])) / 100.0;
     }
 
     @Override public String factoryIdentifier() { return "replay"; }

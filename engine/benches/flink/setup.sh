@@ -5,10 +5,18 @@ lib=${FLINK_LIB:-$cache/pyflink/lib}
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
-# compile CLASS: sets `classes`, and `java_flags` for running it
+# compile CLASS [INTERFACE]: sets `java_flags` for running it. Flink finds it as a service of that interface.
 compile() {
-  classes=$cache/classes-$(sha256sum <"$here/$1.java" | cut -c1-16)
-  [ -f "$classes/$1.class" ] || javac -nowarn -proc:none -d "$classes" -cp "$lib/*" "$here/$1.java"
+  local classes
+  classes=$cache/classes-$(cat "$here/Meter.java" "$here/$1.java" | sha256sum | cut -c1-16)
+  [ -f "$classes/$1.class" ] || javac -nowarn -proc:none -d "$classes" -cp "$lib/*" "$here/Meter.java" "$here/$1.java"
+  mkdir -p "$classes/META-INF/services"
+  [ -z "${2:-}" ] || echo "$1" >"$classes/META-INF/services/$2"
   java_flags=(--add-opens=java.base/java.{util,lang,time,nio,math,text,util.concurrent,util.concurrent.atomic}=ALL-UNNAMED
-    -Djava.io.tmpdir="$folder" -cp "$classes:$lib/*")
+    -XX:+UseParallelGC -XX:-UseDynamicNumberOfCompilerThreads -Djava.io.tmpdir="$folder" -cp "$classes:$lib/*:$cache/connectors/*")
+}
+
+# on_one_core CLASS ARGUMENT…
+on_one_core() {
+  taskset -c "${CPU:-0}" java -Xms7g -Xmx7g -Xmn1g -XX:+UseTransparentHugePages "${java_flags[@]}" "$@"
 }
