@@ -2,6 +2,7 @@
 { name[NR] = $1; ratio[NR] = $2; if ($2 > most) most = $2 }
 END {
   left = 44; step = 34; base = 220; width = left + NR * step + 12; scale = 160 / most
+  if (width < 640) width = 640
   printf "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 %d 250\" width=\"%d\" font-family=\"sans-serif\" font-size=\"12\" fill=\"#24292f\">\n", width, width
   print "<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>"
   printf "<text x=\"%d\" y=\"24\" font-size=\"15\">Nexmark with checkpoints: events per CPU second, as a multiple of Flink's</text>\n", left
