@@ -411,6 +411,15 @@ impl Mounted {
         mounted.then_some(Self(at))
     }
 
+    /// Removed files keep their space while they are open; see [`Self::remount`].
+    fn await_free_bytes(&self, bytes: u64) {
+        let began = Instant::now();
+        while rustix::fs::statvfs(self.0.path()).map(|space| space.f_bavail * space.f_frsize).unwrap() < bytes {
+            assert!(began.elapsed() < SOON, "the space of removed files was not freed");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
     /// Waits while files are open: a child that another test is starting holds copies of our descriptors until it calls exec.
     fn remount(&self, how: &str) {
         let (mut mount, began) = (Command::new("mount"), Instant::now());
@@ -466,6 +475,7 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
     assert!(run_of(&log_numbers(&log)).is_some_and(|(_, end)| end >= last));
     let until = log.truncate_before(log.durable().unwrap()).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
+    mounted.iter().for_each(|mounted| mounted.await_free_bytes(512 << 10));
     for i in 0..200 {
         log.append_or_wait(&[&record(i)], SOON).unwrap();
     }
