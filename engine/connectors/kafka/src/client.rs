@@ -28,8 +28,6 @@ pub const RETRY: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same after an abort, when there is nothing to commit and the next run is waiting.
 const ABORTED_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// How often a consumer's callbacks are served.
-const EVENTS_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a wait checks whether the run was aborted.
 pub const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -167,14 +165,12 @@ pub struct Client {
 
 /// Waits for the thread, which closes the consumer when nobody else holds it.
 struct Closed {
-    thread: std::thread::Thread,
     done: Mutex<Receiver<()>>,
     run: JobRun,
 }
 
 impl Drop for Closed {
     fn drop(&mut self) {
-        self.thread.unpark();
         let (since, done) = (Instant::now(), lock(&self.done));
         let timeout = || if self.run.is_aborted() { ABORTED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
         while since.elapsed() < timeout() && done.recv_timeout(ABORT_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {}
@@ -203,13 +199,13 @@ impl Client {
                     Some(Ok(_)) => stray.store(true, Ordering::Relaxed),
                     Some(Err(_)) => {}
                     // A blocking poll spins through its last millisecond.
-                    None => std::thread::park_timeout(EVENTS_INTERVAL),
+                    None => std::thread::sleep(Duration::from_millis(10)),
                 }
             }
             drop((own, closing));
         };
-        let thread = std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?.thread().clone();
-        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { thread, done: Mutex::new(closed), run: run.clone() } }))
+        std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?;
+        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { done: Mutex::new(closed), run: run.clone() } }))
     }
 
     pub fn native(&self) -> *mut rdkafka::types::RDKafka {
