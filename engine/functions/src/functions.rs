@@ -26,7 +26,7 @@ pub use crate::guard::value_limit::{VALUE_BYTES_MAX, longest_value};
 #[doc(hidden)]
 pub use crate::json::construct::EMBEDDED as EMBEDDED_JSON;
 #[doc(hidden)]
-pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, number_cast};
+pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, is_number_cast, number_cast};
 #[doc(hidden)]
 pub use crate::number::decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 //! If an expression fails on a batch (`1/0`, a bad cast, an overflow), the batch is bisected to isolate the failing rows; these
 //! go to the node's row policy, the others continue. DataFusion would fail the whole batch.
 
+use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions, TimestampMicrosecondArray};
@@ -64,10 +65,50 @@ impl PartialEq for Step {
     }
 }
 
+impl Step {
+    /// The predicate of a filter, or the columns of a projection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expressions(&self) -> &[Arc<dyn PhysicalExpr>] {
+        match self {
+            Self::Filter { predicate, .. } => std::slice::from_ref(predicate),
+            Self::Project { exprs, .. } => exprs,
+        }
+    }
+}
+
+/// Computes one column per expression with the vector kernels.
+#[doc(hidden)]
+pub fn evaluate_all(exprs: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Result<Vec<ArrayRef>, DataFusionError> {
+    exprs.iter().map(|expr| expr.evaluate(rows)?.into_array(rows.num_rows())).collect()
+}
+
+/// Computes the expressions of one step, with compiled code where it can. All cores share it.
+#[doc(hidden)]
+pub trait Evaluator: fmt::Debug + Send + Sync {
+    /// One column per expression. Each row must get the values that [`evaluate_all`] gives it alone, and the batch must fail if
+    /// any row fails alone.
+    fn evaluate(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>, DataFusionError>;
+
+    /// How many rows compiled code has computed so far.
+    fn compiled_rows(&self) -> u64;
+}
+
+/// The evaluator of each step, if it has one. They change no result, so comparisons ignore them.
+#[derive(Clone, Debug, Default)]
+struct Evaluators(Arc<[Option<Arc<dyn Evaluator>>]>);
+
+impl PartialEq for Evaluators {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
 /// Filters and projections, planned once, applied to each batch. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FusedChain {
     steps: Arc<[Step]>,
+    evaluators: Evaluators,
     uses_time: bool,
     output: SchemaRef,
     event_time: Option<usize>,
@@ -97,7 +138,7 @@ impl FusedChain {
                 Step::Filter { schema, .. } | Step::Project { schema, .. } => schema.clone(),
             },
         );
-        Self { steps: steps.into(), uses_time, output, event_time: None }
+        Self { steps: steps.into(), evaluators: Evaluators::default(), uses_time, output, event_time: None }
     }
 
     /// Rejects rows whose output column `column`, the event time of downstream nodes, is NULL. Done here because their other
@@ -106,6 +147,19 @@ impl FusedChain {
     pub fn with_event_time(mut self, column: usize) -> Self {
         self.event_time = Some(column);
         self
+    }
+
+    /// Gives each step the evaluator that `make` returns for it.
+    #[doc(hidden)]
+    pub fn set_evaluators(&mut self, make: impl Fn(&Step) -> Option<Arc<dyn Evaluator>>) {
+        self.evaluators = Evaluators(self.steps.iter().map(make).collect());
+    }
+
+    /// The most rows that compiled code has computed for any one step, in all clones of this chain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compiled_rows(&self) -> u64 {
+        self.evaluators.0.iter().flatten().map(|evaluator| evaluator.compiled_rows()).max().unwrap_or(0)
     }
 
     /// The output schema.
@@ -141,7 +195,7 @@ impl FusedChain {
     ) -> Result<Vec<DeltaBatch>> {
         let batch = if self.uses_time { append_time(batch, cx)? } else { batch };
         let keeps_rows = self.steps.iter().all(|step| matches!(step, Step::Project { .. }));
-        let error = match self.run(&batch) {
+        let error = match self.run(&batch, &self.evaluators.0) {
             Ok(done) if !self.lacks_times(&done) => return Ok(vec![done]),
             Ok(done) if keeps_rows => return Ok(vec![self.without_missing_times(&batch, &done, cx)?]),
             Ok(_) => no_event_time(),
@@ -168,32 +222,30 @@ impl FusedChain {
         Ok(DeltaBatch::new(rows, weights))
     }
 
-    fn run(&self, batch: &DeltaBatch) -> Result<DeltaBatch, DataFusionError> {
+    /// Steps without an entry in `evaluators` use the kernels.
+    fn run(&self, batch: &DeltaBatch, evaluators: &[Option<Arc<dyn Evaluator>>]) -> Result<DeltaBatch, DataFusionError> {
         let mut rows = batch.rows.clone();
         let mut weights = batch.weights.clone();
-        for step in &*self.steps {
+        for (at, step) in self.steps.iter().enumerate() {
+            let columns = match evaluators.get(at) {
+                Some(Some(evaluator)) => evaluator.evaluate(&rows),
+                _ => evaluate_all(step.expressions(), &rows),
+            };
             match step {
                 Step::Filter { predicate, keep, schema } => {
-                    let mask = match predicate.evaluate(&rows) {
+                    let columns = match columns {
                         Err(_) if rows.num_rows() == 1 && any_condition_rejects(predicate, &rows) => {
                             return Ok(DeltaBatch::append(RecordBatch::new_empty(self.output.clone())));
                         }
-                        mask => mask?.into_array(rows.num_rows())?,
+                        columns => columns?,
                     };
-                    let mask = mask
-                        .as_any()
-                        .downcast_ref::<BooleanArray>()
+                    let mask = columns
+                        .first()
+                        .and_then(AsArray::as_boolean_opt)
                         .ok_or_else(|| DataFusionError::Internal("a filter is not boolean".into()))?;
                     (rows, weights) = filter(&rows, &weights, mask, keep, schema)?;
                 }
-                Step::Project { exprs, schema } => {
-                    let columns = exprs.iter().map(|expr| expr.evaluate(&rows)?.into_array(rows.num_rows())).collect::<Result<
-                        Vec<ArrayRef>,
-                        _,
-                    >>(
-                    )?;
-                    rows = assemble(schema, columns, rows.num_rows())?;
-                }
+                Step::Project { schema, .. } => rows = assemble(schema, columns?, rows.num_rows())?,
             }
             if rows.num_rows() == 0 {
                 return Ok(DeltaBatch::append(RecordBatch::new_empty(self.output.clone())));
@@ -202,7 +254,7 @@ impl FusedChain {
         Ok(DeltaBatch::new(rows, weights))
     }
 
-    /// Bisects a failing batch to isolate the bad rows. O(bad · log rows) evaluations.
+    /// Bisects a failing batch to isolate the bad rows, with the kernels alone. O(bad · log rows) evaluations.
     fn bisect(
         &self,
         batch: &DeltaBatch,
@@ -218,7 +270,7 @@ impl FusedChain {
         let half = batch.num_rows() / 2;
         for (offset, len) in [(0, half), (half, batch.num_rows() - half)] {
             let part = DeltaBatch::new(batch.rows.slice(offset, len), batch.weights.slice(offset, len));
-            match self.run(&part) {
+            match self.run(&part, &[]) {
                 Ok(done) if self.lacks_times(&done) => self.bisect(&part, &no_event_time(), cx, failed, parts)?,
                 Ok(done) => parts.push(done),
                 Err(error) => self.bisect(&part, &error, cx, failed, parts)?,

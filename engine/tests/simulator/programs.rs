@@ -71,7 +71,9 @@ impl Layout {
 
 pub fn planner() -> Planner {
     let models = [&source::SPEC, &sinks::LEDGER, &sinks::STORE].map(Connector::new);
-    Planner::new().connectors(models.into_iter().fold(Connectors::default(), Connectors::with_connector))
+    // The choice between compiled code and the kernels depends on real time.
+    let planner = Planner::new().setting("engine.compile-expressions", "never");
+    planner.connectors(models.into_iter().fold(Connectors::default(), Connectors::with_connector))
 }
 
 fn first(errors: Diagnostics) -> Diagnostic {

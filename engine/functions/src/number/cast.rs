@@ -42,6 +42,11 @@ pub fn number_cast(value: Expr, to: &DataType, is_try: bool) -> Expr {
     ScalarUDF::from(NumberCast { to: to.clone(), is_try, signature: Signature::any(1, Volatility::Immutable) }).call(vec![value])
 }
 
+/// Whether `function` is one that [`number_cast`] calls.
+pub fn is_number_cast(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<NumberCast>().is_some()
+}
+
 /// Casts a constant to the numeric type `to`. `None` if the cast fails or isn't handled here.
 pub fn cast_constant(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
     if !casts_numbers(&value.data_type(), to) {

@@ -4,6 +4,7 @@ pub(crate) mod common_subexpressions;
 pub(crate) mod concat_limit;
 #[cfg(test)]
 mod extremes;
+pub(crate) mod jit;
 pub(crate) mod scaled_column;
 pub(crate) mod true_if_error;
 

@@ -34,6 +34,7 @@ impl Analysis {
     pub fn run(&self, options: JobOptions) -> Result<String> {
         let mut measured = Vec::new();
         if !self.plan.nodes.is_empty() {
+            let compiled_before = self.compiled_rows();
             let (job, profile) = Job::start_profiled(self.without_sinks()?, JobOptions { checkpoints: None, ..options });
             let began = Instant::now();
             while !job.is_finished() && began.elapsed() < self.duration {
@@ -45,8 +46,16 @@ impl Analysis {
             let busy: Duration = profiles.iter().map(|node| node.busy).sum();
             let nodes = report.progress.nodes.iter().zip(&profiles);
             measured.extend(nodes.map(|(progress, profile)| Measured::new(progress, profile, busy, &self.secrets)));
+            for ((node, after), before) in measured.iter_mut().zip(self.compiled_rows()).zip(compiled_before) {
+                node.compiled_rows = after - before;
+            }
         }
         Ok(Explanation { plan: &self.plan, withheld: &self.withheld, measured: &measured }.render(self.format))
+    }
+
+    /// For each node, the rows that compiled code has computed in all runs. Clones of a chain share that count.
+    fn compiled_rows(&self) -> Vec<u64> {
+        self.plan.nodes.iter().map(|node| node.op.clone().chain_mut().map_or(0, |chain| chain.compiled_rows())).collect()
     }
 
     fn without_sinks(&self) -> Result<Graph> {
@@ -76,6 +85,8 @@ pub(crate) struct Measured {
     rows_out: u64,
     late_rows: u64,
     rejected_rows: u64,
+    /// The most rows that compiled code computed for any one step.
+    compiled_rows: u64,
     busy_seconds: f64,
     /// The node's share of the total busy time.
     busy_share: f64,
@@ -99,6 +110,7 @@ impl Measured {
             rows_out: progress.rows_out,
             late_rows: progress.late_rows,
             rejected_rows: progress.rejected.iter().map(|(_, rows)| rows).sum(),
+            compiled_rows: 0,
             busy_seconds: profile.busy.as_secs_f64(),
             busy_share: profile.busy.div_duration_f64(all_busy.max(Duration::from_nanos(1))),
             state_bytes: progress.state_bytes,
@@ -116,6 +128,9 @@ impl Measured {
             }
         }
         let mut lines = vec![rows, format!("busy: {:.1} ms ({:.0} %)", self.busy_seconds * 1e3, self.busy_share * 100.0)];
+        if self.compiled_rows > 0 {
+            lines.push(format!("compiled: {} rows", self.compiled_rows));
+        }
         if self.peak_state_bytes > 0 {
             lines.push(format!("state bytes: {} at most, {} at the end", self.peak_state_bytes, self.state_bytes));
         }

@@ -1,5 +1,6 @@
 //! The settings accepted by `SET` and the manifest's `config`. One table of keys serves both validation and the reference.
 
+pub(crate) mod compilation;
 pub(crate) mod definition;
 pub(crate) mod edition;
 pub(crate) mod joins;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use self::compilation::Compilation;
 use self::joins::JoinSettings;
 use self::version::PlanVersion;
 use crate::connect::{OptionSpec, OptionType, parse_bytes, parse_duration};
@@ -70,6 +72,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("auto"),
         required: false,
         doc: "Whether a view that aggregates or joins runs once for all its readers instead of being optimized for each one. auto: in jobs with a join, an OVER window or a Top-N.",
+    },
+    OptionSpec {
+        key: compilation::SETTING,
+        kind: OptionType::Choice(&["auto", "always", "never"]),
+        default: Some("auto"),
+        required: false,
+        doc: "Whether numeric expressions run as machine code. Results and errors are the same either way. auto: hot expressions are compiled in the background, and the code runs while it measures faster; always: from the first batch, which waits for the compiler.",
     },
     OptionSpec {
         key: "explain.duration",
@@ -407,6 +416,7 @@ impl Settings {
             version::SETTING => {
                 PlanVersion::parse(value).ok_or_else(|| wrong(&format!("a number from 1 to {}", PlanVersion::NEWEST)))?;
             }
+            compilation::SETTING => _ = Compilation::parse(value).ok_or_else(|| wrong("auto, always or never"))?,
             "explain.duration" => {
                 self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
             }
@@ -520,6 +530,7 @@ mod tests {
             "64 MiB",
             "two",
             "always",
+            "never",
             "1 s",
             "100",
             "1 h",

@@ -35,6 +35,7 @@ const SETTINGS: &[(&str, Role)] = &[
     ("engine.mode", Runtime),
     ("engine.tick", Runtime),
     ("engine.memory", Runtime),
+    (super::compilation::SETTING, Runtime),
     ("join.cross.max-rows", Runtime),
     ("state.*", Runtime),
     ("checkpoint.*", Runtime),

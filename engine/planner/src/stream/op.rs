@@ -182,6 +182,21 @@ impl StreamOp {
         }
     }
 
+    /// The chain that the node applies to its rows, or to the pairs that it joins.
+    pub(crate) fn chain_mut(&mut self) -> Option<&mut FusedChain> {
+        match self {
+            Self::Chain { chain, .. } => Some(chain),
+            Self::Source(source) => source.spec.chain.as_mut(),
+            Self::Join(plan) | Self::CrossJoin(plan) | Self::WindowJoin(plan) => Some(&mut plan.residual.as_mut()?.filter),
+            Self::IntervalJoin(plan) => Some(&mut plan.condition.as_mut()?.filter),
+            Self::AsOfJoin(op) | Self::TemporalProbe(op) | Self::TemporalJoin(op) => {
+                Some(&mut op.plan.condition.as_mut()?.filter)
+            }
+            Self::LookupJoin(op) | Self::BroadcastJoin(op) => Some(&mut op.plan.condition.as_mut()?.filter),
+            _ => None,
+        }
+    }
+
     /// The kind that EXPLAIN shows.
     pub(crate) fn kind(&self) -> &'static str {
         match self {

@@ -9,6 +9,7 @@ use super::{Destination, Output, ScriptPlanner};
 use crate::bind::context::Leaf;
 use crate::bind::table;
 use crate::bind::time::TimeRules;
+use crate::compile::jit;
 use crate::connect::table_options;
 use crate::diagnostics::diagnose;
 use crate::diagnostics::trace::Trace;
@@ -207,6 +208,9 @@ impl ScriptPlanner<'_> {
         }
         if !errors.is_empty() {
             return Err(errors);
+        }
+        for chain in builder.plan.nodes.iter_mut().filter_map(|node| node.op.chain_mut()) {
+            jit::enable(chain, self.compilation);
         }
         done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
         done.plan = builder.plan;

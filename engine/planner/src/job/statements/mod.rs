@@ -31,6 +31,7 @@ use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
+use crate::settings::compilation::Compilation;
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::{self, PlanRule, PlanVersion};
@@ -79,6 +80,7 @@ struct ScriptPlanner<'o> {
     trace: &'o Trace,
     /// The value of `plan.version`.
     version_setting: Option<PlanVersion>,
+    compilation: Compilation,
     /// The versioned rules that had a chance to apply since this was last emptied.
     rules_met: RefCell<BTreeSet<PlanRule>>,
     program: Option<&'o dyn Program>,
@@ -142,6 +144,7 @@ fn plan_script(
         options,
         trace,
         version_setting: version::configured(&options.config),
+        compilation: Compilation::configured(&options.config),
         rules_met: RefCell::default(),
         program,
         session,
@@ -297,6 +300,7 @@ impl ScriptPlanner<'_> {
             }
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                self.compilation = self.compilation.after(&set.key, &set.value);
                 if set.key.eq_ignore_ascii_case(version::SETTING) {
                     self.version_setting = PlanVersion::parse(&set.value);
                 }
@@ -348,6 +352,7 @@ impl ScriptPlanner<'_> {
         match key {
             None => {
                 self.settings = fresh;
+                self.compilation = Compilation::configured(&self.options.config);
                 self.version_setting = version::configured(&self.options.config);
                 self.session.set_zone(self.settings.zone);
             }
