@@ -90,8 +90,9 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         StreamOp::WindowAggregate { plan, combines } => {
             operator(move |core| Ok(WindowAggregate::new(&plan, id, core)?.combining(combines)))
         }
-        StreamOp::SessionAssign(plan) | StreamOp::SessionAggregate(plan) => {
-            checked(move |core| SessionWindows::new(&plan, id, core))
+        StreamOp::SessionAssign(plan) => checked(move |core| SessionWindows::new(&plan, id, core)),
+        StreamOp::SessionAggregate { plan, combines } => {
+            checked(move |core| Ok(SessionWindows::new(&plan, id, core)?.combining(combines)))
         }
 
         StreamOp::Join(plan)

@@ -323,28 +323,57 @@ fn a_source_waits_for_a_slower_one_on_another_worker() {
     until("both workers read on", || jobs.iter().all(|job| read(job) > 10_000));
 }
 
-#[test]
-fn windows_are_aggregated_before_rows_cross_workers() {
-    let sent = ["one", "auto"].map(|phases| {
+/// The sorted results of a query over the ids 0 to 39,999, each at that many ms. Far fewer rows must cross workers than without
+/// pre-aggregation.
+fn pre_aggregated(query: &str) -> [Vec<i64>; 2] {
+    let [(plain, sent_plain), (combined, sent_combined)] = ["one", "auto"].map(|phases| {
         let cluster = Cluster::new(2, 1, |folder| {
             format!(
                 "SET 'engine.aggregate-phases' = '{phases}';
-                 CREATE TABLE g (id BIGINT, ts AS TO_TIMESTAMP_LTZ(id, 3), WATERMARK FOR ts AS ts) WITH (connector = 'datagen',
-                   'rows-per-second' = '0', 'fields.id.kind' = 'sequence', 'fields.id.start' = '0', 'fields.id.end' = '39999');
+                 CREATE TABLE g (id BIGINT, ts AS TO_TIMESTAMP_LTZ(id, 3), pt AS PROCTIME(), WATERMARK FOR ts AS ts)
+                   WITH (connector = 'datagen', 'rows-per-second' = '0',
+                   'fields.id.kind' = 'sequence', 'fields.id.start' = '0', 'fields.id.end' = '39999');
                  CREATE TABLE o (id BIGINT) WITH (connector = 'filesystem', path = '{}/o', format = 'json');
-                 INSERT INTO o SELECT sum(id) FROM HOP(g, ts, INTERVAL '1' SECOND, INTERVAL '2' SECOND) GROUP BY window_start, id % 5;",
+                 INSERT INTO o {query};",
                 folder.display()
             )
         });
         let jobs = cluster.start();
         assert_eq!(codes(&jobs), [None, None]);
-        let sum = |start: i64, key| (start.max(0)..(start + 2000).min(40_000)).filter(|id| id % 5 == key).sum::<i64>();
-        let mut expected: Vec<i64> = (-1..40).flat_map(|second| (0..5).map(move |key| sum(second * 1000, key))).collect();
-        expected.sort_unstable();
-        assert_eq!(cluster.ids(), expected);
-        jobs.iter().map(|job| job.network_stats().sent_rows).sum::<u64>()
+        (cluster.ids(), jobs.iter().map(|job| job.network_stats().sent_rows).sum::<u64>())
     });
-    assert!(sent[0] > 15_000 && sent[1] < 1500, "{sent:?}");
+    assert!(sent_plain > 10_000 && sent_combined < 1500, "{sent_plain} and {sent_combined} rows were sent");
+    [plain, combined]
+}
+
+#[test]
+fn windows_are_aggregated_before_rows_cross_workers() {
+    let found =
+        pre_aggregated("SELECT sum(id) FROM HOP(g, ts, INTERVAL '1' SECOND, INTERVAL '2' SECOND) GROUP BY window_start, id % 5");
+    let sum = |start: i64, key| (start.max(0)..(start + 2000).min(40_000)).filter(|id| id % 5 == key).sum::<i64>();
+    let mut expected: Vec<i64> = (-1..40).flat_map(|second| (0..5).map(move |key| sum(second * 1000, key))).collect();
+    expected.sort_unstable();
+    assert_eq!(found, [expected.clone(), expected]);
+}
+
+#[test]
+fn windows_of_processing_time_are_aggregated_before_rows_cross_workers() {
+    let found = pre_aggregated("SELECT sum(id) FROM TUMBLE(g, pt, INTERVAL '1' HOUR) GROUP BY window_start, id % 5");
+    assert_eq!(found.map(|sums| sums.iter().sum::<i64>()), [(0..40_000).sum::<i64>(); 2]);
+}
+
+#[test]
+fn sessions_are_aggregated_before_rows_cross_workers() {
+    // Each key has a row every 5 ms, and pauses for the last 600 ms of every 2 s.
+    let found = pre_aggregated(
+        "SELECT sum(id) * 10000 + CAST(round(1000 * (date_part('epoch', SESSION_END(ts, INTERVAL '0.5' SECOND))
+           - date_part('epoch', SESSION_START(ts, INTERVAL '0.5' SECOND)))) AS BIGINT)
+         FROM g WHERE id % 2000 < 1400 GROUP BY id % 5, SESSION(ts, INTERVAL '0.5' SECOND)",
+    );
+    let session = |start: i64, key| (start..start + 1400).filter(|id| id % 5 == key).sum::<i64>() * 10_000 + 1395 + 500;
+    let mut expected: Vec<i64> = (0..20).flat_map(|n| (0..5).map(move |key| session(n * 2000, key))).collect();
+    expected.sort_unstable();
+    assert_eq!(found, [expected.clone(), expected]);
 }
 
 /// Damages the n-th frame that a worker sends.

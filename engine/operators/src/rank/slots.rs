@@ -1,6 +1,6 @@
 //! Accumulators of aggregates that belong to a partition: one for each of its sessions or frames.
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
@@ -80,6 +80,16 @@ impl Slots {
     /// Adds row `i` to `records[i]`.
     pub(crate) fn add(&mut self, shard: &mut Shard, records: &[RecordRef], batch: &DeltaBatch) -> Result<()> {
         if records.is_empty() { Ok(()) } else { self.aggregates.update(shard, self.table, records, batch) }
+    }
+
+    /// Adds the partial results in row `i` of `columns` to `records[i]`.
+    pub(crate) fn add_partial(&mut self, shard: &mut Shard, records: &[RecordRef], columns: &[ArrayRef]) -> Result<()> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let table = self.table(shard);
+        self.aggregates.index_groups(table, records);
+        self.aggregates.apply_partial(shard, self.table, columns)
     }
 
     /// Adds one slot to another. `scratch` is a work buffer.

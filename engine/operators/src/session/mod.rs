@@ -21,8 +21,9 @@ use super::rank::counted::CountedRows;
 use super::rank::partitions::Partitions;
 use super::rank::slots::{Slots, push_part};
 use super::rank::{Clock, Partitioning, batch_of, take_delta};
-use super::window::window_fields;
-use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, Watermark};
+use super::window::combine::{WindowCombiner, is_partial};
+use super::window::{timestamps, window_fields};
+use super::{Combiner, EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, Watermark};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::ids::{CoreId, NodeId};
@@ -86,6 +87,8 @@ pub struct SessionWindows {
     timers: Timers,
     slots: Option<Slots>,
     keeps_rows: bool,
+    /// Whether senders may aggregate its input first.
+    combines: bool,
     firing: Firing,
     /// Rows up to this time were read before an edit added the operator.
     starts_after_us: Option<i64>,
@@ -133,6 +136,7 @@ impl SessionWindows {
             tables,
             keeps_rows: slots.as_ref().is_none_or(|slots| !slots.aggregates.can_merge()),
             slots,
+            combines: false,
             firing: Firing::default(),
             starts_after_us: None,
             partitions: Partitions::new(&plan.by)?,
@@ -140,6 +144,12 @@ impl SessionWindows {
             counted: CountedRows::default(),
             encoded: Rows::default(),
         })
+    }
+
+    /// Lets the sending cores aggregate the rows of a batch that are in one session, where the aggregates allow it.
+    #[must_use]
+    pub fn combining(self, combines: bool) -> Self {
+        Self { combines, ..self }
     }
 
     /// Whether it keeps the rows of open sessions, not only their accumulators.
@@ -159,8 +169,8 @@ impl SessionWindows {
         shard.point(self.lists, 0).put(hash, key, self.list.record(timer_us));
     }
 
-    /// Merges the times of the grouped batch into the lists.
-    fn join(&mut self, times: &[i64], complete: i64, shard: &mut Shard) -> Result<Joined> {
+    /// Merges the times of the grouped batch into the lists. A partial row reaches from its time to its time in `lasts`.
+    fn join(&mut self, times: &[i64], lasts: &[i64], complete: i64, shard: &mut Shard) -> Result<Joined> {
         let mut joined = Joined { run_of_row: vec![None; times.len()], ..Joined::default() };
         let (gap_us, keys) = (self.plan.gap_us, std::mem::take(&mut self.partitions.keys));
         // Prefetch the lists.
@@ -172,8 +182,14 @@ impl SessionWindows {
             sorted.clear();
             sorted.extend(self.partitions.rows(partition).iter().map(|row| (times[*row as usize], *row)));
             sorted.sort_unstable_by_key(|(time, _)| *time);
-            for run in sorted.chunk_by(|a, b| b.0 <= a.0.saturating_add(gap_us)) {
-                let (start_us, end_us) = (run[0].0, run[run.len() - 1].0.saturating_add(gap_us));
+            let mut rest = sorted.as_slice();
+            while let Some(&(start_us, _)) = rest.first() {
+                let (mut length, mut end_us) = (0, start_us);
+                while let Some((_, row)) = rest.get(length).filter(|(time, _)| *time <= end_us) {
+                    (length, end_us) = (length + 1, end_us.max(lasts[*row as usize].saturating_add(gap_us)));
+                }
+                let run;
+                (run, rest) = rest.split_at(length);
                 let touching = self.list.touching(start_us, end_us);
                 if touching.is_empty() && end_us.saturating_add(self.plan.lateness_us) <= complete {
                     continue;
@@ -239,6 +255,11 @@ impl Operator for SessionWindows {
         Some(&self.tables)
     }
 
+    fn combiner(&self) -> Result<Option<Box<dyn Combiner>>> {
+        let combiner = if self.combines && !self.keeps_rows { WindowCombiner::for_sessions(&self.plan)? } else { None };
+        Ok(combiner.map(|combiner| Box::new(combiner) as _))
+    }
+
     fn save(&self) -> Vec<u64> {
         STARTS_AFTER.join(self.slots.iter().flat_map(|slots| slots.aggregates.save()).collect(), self.starts_after_us)
     }
@@ -272,7 +293,9 @@ impl Operator for SessionWindows {
         let clock = self.plan.clock;
         let mut batch = clock.with_time(batch, cx)?;
         self.partitions.group(&batch.rows)?;
-        let joined = self.join(clock.times(&batch.rows)?, clock.complete_before(cx), cx.shard)?;
+        let (times, is_partial) = (clock.times(&batch.rows)?, is_partial(&batch.rows));
+        let lasts = if is_partial { timestamps(&batch.rows, clock.column + 1)?.values() } else { times };
+        let joined = self.join(times, lasts, clock.complete_before(cx), cx.shard)?;
         self.retract(&joined.outdated, cx.shard, out)?;
         if self.keeps_rows {
             self.keep_rows(&batch, &joined, cx.shard)?;
@@ -286,7 +309,11 @@ impl Operator for SessionWindows {
         if let (Some(slots), false) = (&mut self.slots, self.keeps_rows) {
             let runs = slots.records(cx.shard, &joined.runs);
             let records: Vec<_> = joined.run_of_row.iter().flatten().map(|run| runs[*run as usize]).collect();
-            slots.add(cx.shard, &records, &batch)?;
+            if is_partial {
+                slots.add_partial(cx.shard, &records, &batch.rows.columns()[clock.column + 2..])?;
+            } else {
+                slots.add(cx.shard, &records, &batch)?;
+            }
             let mut scratch = Vec::new();
             for (absorbed, run) in slots.records(cx.shard, &joined.absorbed).into_iter().zip(&joined.absorbed_by) {
                 slots.merge(cx.shard, absorbed, runs[*run], &mut scratch);

@@ -314,7 +314,8 @@ impl WindowAggregate {
         }
         let table = pane.table;
         if is_partial(&batch.rows) {
-            return self.aggregates.apply_partial(shard, table, &batch.rows.columns()[self.plan.keys.len() + 1..]);
+            let first = self.plan.keys.len() + usize::from(!self.is_processing_time());
+            return self.aggregates.apply_partial(shard, table, &batch.rows.columns()[first..]);
         }
         self.aggregates.apply(shard, table, batch)
     }

@@ -1,13 +1,15 @@
 //! Aggregates a batch by key and slice before it is sent to the cores that own its keys.
 //!
-//! A partial row has the keys, the time of one of its rows, and the partial results. Its weight is the number of its rows, so that
+//! A partial row has the keys, the event time of one of its rows (if windows use it), and the partial results. Its weight is the number of its rows, so that
 //! the receiver, which alone judges lateness, counts late rows exactly. No state is kept, and the plan doesn't change.
+//!
+//! For sessions a slice is at most a gap long, so its rows are in one session. Their first and last time stand for all of them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
-use arrow::compute::take;
+use arrow::array::{Array, ArrayRef, Int64Array, RecordBatch, TimestampMicrosecondArray, UInt32Array};
+use arrow::compute::{max, min, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use super::aggregate::{WindowPlan, WindowSource};
@@ -16,25 +18,29 @@ use super::spec::{WindowCursor, WindowSpec};
 use crate::Combiner;
 use crate::aggregate::aggregates::Scope;
 use crate::aggregate::phases::Reduction;
-use crate::aggregate::{Aggregates, TableIds};
+use crate::aggregate::{AggregateCall, Aggregates, TableIds};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, KeyGroups, Keys};
+use crate::session::SessionPlan;
 
 /// The key in a schema's metadata that marks partial rows.
 const PARTIAL: &str = "tiderace.partial";
 
-/// Whether a window aggregation's input comes from a [`WindowCombiner`].
-pub(super) fn is_partial(rows: &RecordBatch) -> bool {
+/// Whether an aggregation's input comes from a [`WindowCombiner`].
+pub(crate) fn is_partial(rows: &RecordBatch) -> bool {
     rows.schema_ref().metadata().contains_key(PARTIAL)
 }
 
-/// The first phase of a window aggregation.
-pub(super) struct WindowCombiner {
+/// The first phase of an aggregation by window or session.
+pub(crate) struct WindowCombiner {
     spec: WindowSpec,
     key_count: usize,
-    time: usize,
+    /// `None` for processing time, which is the same for all rows of an epoch.
+    time: Option<usize>,
+    /// Set for sessions.
+    gap_us: Option<i64>,
     aggregates: Aggregates,
     schema: SchemaRef,
     /// The keys, then the start of the slice.
@@ -49,25 +55,52 @@ pub(super) struct WindowCombiner {
 impl WindowCombiner {
     /// `None` if the aggregation needs its rows as they are.
     pub(super) fn new(plan: &WindowPlan) -> Result<Option<Self>> {
-        let WindowSource::Assign { time: WindowTime::Column(time), spec } = plan.windows else { return Ok(None) };
-        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut TableIds::of(NodeId(0), CoreId(0)))?;
-        let key_count = plan.keys.len();
-        // Partial rows are routed like raw ones, so their keys must be in the same columns.
-        let has_keys_first = plan.keys.iter().copied().eq(0..key_count);
-        let merges = aggregates.can_merge() && aggregates.distinct_columns().is_empty();
-        if !(plan.append_only && !plan.late_rows && has_keys_first && merges) {
+        let WindowSource::Assign { time, spec } = plan.windows else { return Ok(None) };
+        let time = if let WindowTime::Column(column) = time { Some(column) } else { None };
+        if !plan.append_only || plan.late_rows {
             return Ok(None);
         }
-        let keys = || plan.input.fields()[..key_count].iter().map(|field| Field::clone(field));
-        let fields: Vec<Field> = keys().chain([plan.input.field(time).clone()]).chain(aggregates.partial_fields()).collect();
+        Self::with_slices(&plan.input, &plan.keys, &plan.calls, time, spec, None)
+    }
+
+    /// Like [`Self::new`], for sessions. A partial row has its first time, then its last.
+    pub(crate) fn for_sessions(plan: &SessionPlan) -> Result<Option<Self>> {
+        let (Some(calls), Ok(spec), false) = (&plan.calls, WindowSpec::tumble_us(plan.gap_us), plan.clock.emits_late) else {
+            return Ok(None);
+        };
+        if plan.clock.column != plan.by.keys.len() {
+            return Ok(None);
+        }
+        Self::with_slices(&plan.by.input, &plan.by.keys, calls, Some(plan.clock.column), spec, Some(plan.gap_us))
+    }
+
+    fn with_slices(
+        input: &SchemaRef,
+        key_columns: &[usize],
+        calls: &[AggregateCall],
+        time: Option<usize>,
+        spec: WindowSpec,
+        gap_us: Option<i64>,
+    ) -> Result<Option<Self>> {
+        let aggregates = Aggregates::new(calls, input, true, &mut TableIds::of(NodeId(0), CoreId(0)))?;
+        let key_count = key_columns.len();
+        // Partial rows are routed like raw ones, so their keys must be in the same columns.
+        let has_keys_first = key_columns.iter().copied().eq(0..key_count);
+        if !(has_keys_first && aggregates.can_merge() && aggregates.distinct_columns().is_empty()) {
+            return Ok(None);
+        }
+        let keys = || input.fields()[..key_count].iter().map(|field| Field::clone(field));
+        let times = time.into_iter().chain(gap_us.and(time)).map(|time| input.field(time).clone());
+        let fields: Vec<Field> = keys().chain(times).chain(aggregates.partial_fields()).collect();
         let sliced = Arc::new(Schema::new(keys().chain([Field::new("slice", DataType::Int64, false)]).collect::<Vec<_>>()));
         Ok(Some(Self {
             spec,
             key_count,
             time,
+            gap_us,
             aggregates,
             schema: Arc::new(Schema::new_with_metadata(fields, HashMap::from([(PARTIAL.to_owned(), String::new())]))),
-            key_codec: KeyCodec::new(&plan.input, &plan.keys)?,
+            key_codec: KeyCodec::new(input, key_columns)?,
             sliced_codec: KeyCodec::new(&sliced, &(0..=key_count).collect::<Vec<_>>())?,
             sliced_schema: sliced,
             keys: Keys::default(),
@@ -78,18 +111,16 @@ impl WindowCombiner {
 
     /// Groups the rows by key and slice. Returns `false` if a time is invalid: the receiver rejects that row.
     fn group(&mut self, rows: &RecordBatch) -> Result<bool> {
-        let times = timestamps(rows, self.time)?;
+        let Some(time) = self.time else { return self.group_by_key(rows).map(|()| true) };
+        let times = timestamps(rows, time)?;
         let (mut cursor, values) = (WindowCursor::new(self.spec), times.values());
         if times.null_count() > 0 || cursor.seek(values[0]).is_err() {
             return Ok(false);
         }
-        if values.iter().all(|ts_us| cursor.holds(*ts_us)) {
-            if self.key_count == 0 {
-                self.groups.one(rows.num_rows());
-            } else {
-                self.groups.find_of(&mut self.key_codec, rows, &mut self.keys)?;
-            }
-            return Ok(true);
+        let is_within =
+            |gap_us: i64| max(times).zip(min(times)).is_some_and(|(last, first)| last.saturating_sub(first) <= gap_us);
+        if self.gap_us.is_some_and(is_within) || values.iter().all(|ts_us| cursor.holds(*ts_us)) {
+            return self.group_by_key(rows).map(|()| true);
         }
         let slice_of = |ts_us: &i64| cursor.seek(*ts_us).is_ok().then(|| cursor.slice().start_us);
         let Some(slices) = values.iter().map(slice_of).collect::<Option<Vec<i64>>>() else { return Ok(false) };
@@ -97,6 +128,26 @@ impl WindowCombiner {
         let sliced = RecordBatch::try_new(self.sliced_schema.clone(), columns.collect()).map_err(Diagnostic::internal)?;
         self.groups.find_of(&mut self.sliced_codec, &sliced, &mut self.keys)?;
         Ok(true)
+    }
+
+    /// The first and the last time of each group.
+    fn bounds(&self, times: &TimestampMicrosecondArray) -> [ArrayRef; 2] {
+        let count = self.groups.firsts.len();
+        let (mut firsts, mut lasts) = (vec![i64::MAX; count], vec![i64::MIN; count]);
+        for (group, time) in self.groups.places.iter().map(|group| *group as usize).zip(times.values()) {
+            (firsts[group], lasts[group]) = (firsts[group].min(*time), lasts[group].max(*time));
+        }
+        [firsts, lasts]
+            .map(|bound| Arc::new(TimestampMicrosecondArray::from(bound).with_data_type(times.data_type().clone())) as _)
+    }
+
+    fn group_by_key(&mut self, rows: &RecordBatch) -> Result<()> {
+        if self.key_count == 0 {
+            self.groups.one(rows.num_rows());
+        } else {
+            self.groups.find_of(&mut self.key_codec, rows, &mut self.keys)?;
+        }
+        Ok(())
     }
 }
 
@@ -113,8 +164,13 @@ impl Combiner for WindowCombiner {
         }
         self.aggregates.sum_up_local(batch, &self.groups.places, count, Scope::Plain)?;
         let firsts = UInt32Array::from(self.groups.firsts.clone());
-        let kept = (0..self.key_count).chain([self.time]).map(|column| take(batch.rows.column(column), &firsts, None));
+        let kept = (0..self.key_count)
+            .chain(self.time.filter(|_| self.gap_us.is_none()))
+            .map(|column| take(batch.rows.column(column), &firsts, None));
         let mut columns = kept.collect::<Result<Vec<_>, _>>().map_err(Diagnostic::internal)?;
+        if let Some(time) = self.gap_us.and(self.time) {
+            columns.extend(self.bounds(timestamps(&batch.rows, time)?));
+        }
         columns.extend(self.aggregates.to_partial(count));
         let mut weights = vec![0; count];
         self.groups.places.iter().for_each(|group| weights[*group as usize] += 1);

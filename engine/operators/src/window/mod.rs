@@ -7,7 +7,7 @@
 
 mod aggregate;
 mod assign;
-mod combine;
+pub(crate) mod combine;
 mod fire;
 mod grid;
 mod migrate;

@@ -198,7 +198,7 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
 
         StreamOp::GroupAggregate(group) | StreamOp::Distinct(group) => it.group(group),
         StreamOp::WindowAggregate { plan, combines: _ } => it.window(plan),
-        StreamOp::SessionAssign(plan) | StreamOp::SessionAggregate(plan) => it.session(plan),
+        StreamOp::SessionAssign(plan) | StreamOp::SessionAggregate { plan, combines: _ } => it.session(plan),
 
         StreamOp::Join(plan)
         | StreamOp::CrossJoin(plan)

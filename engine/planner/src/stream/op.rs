@@ -98,7 +98,10 @@ pub(crate) enum StreamOp {
         combines: bool,
     },
     SessionAssign(SessionPlan),
-    SessionAggregate(SessionPlan),
+    SessionAggregate {
+        plan: SessionPlan,
+        combines: bool,
+    },
 
     Join(JoinPlan),
     CrossJoin(JoinPlan),
@@ -225,7 +228,7 @@ impl StreamOp {
             Self::DistinctCount { .. } => "DistinctCount",
             Self::WindowAggregate { .. } => "WindowAggregate",
             Self::SessionAssign(_) => "SessionAssign",
-            Self::SessionAggregate(_) => "SessionAggregate",
+            Self::SessionAggregate { .. } => "SessionAggregate",
             Self::Join(_) => "Join",
             Self::CrossJoin(_) => "CrossJoin",
             Self::WindowJoin(_) => "WindowJoin",
@@ -286,7 +289,7 @@ impl StreamOp {
             | Self::KnownRows { horizon: None, .. }
             | Self::WindowAggregate { .. }
             | Self::SessionAssign(_)
-            | Self::SessionAggregate(_)
+            | Self::SessionAggregate { .. }
             | Self::WindowJoin(_)
             | Self::Intersect(_)
             | Self::Except(_)
@@ -333,7 +336,7 @@ impl StreamOp {
                 WindowSource::Assign { time, .. } => (plan.keys.clone(), column(time)),
                 WindowSource::Attached { window_end, .. } => (plan.keys.clone(), Some(*window_end)),
             },
-            Self::SessionAssign(plan) | Self::SessionAggregate(plan) => (plan.by.keys.clone(), Some(plan.clock.column)),
+            Self::SessionAssign(plan) | Self::SessionAggregate { plan, .. } => (plan.by.keys.clone(), Some(plan.clock.column)),
             Self::Join(plan) | Self::CrossJoin(plan) | Self::WindowJoin(plan) | Self::Intersect(plan) | Self::Except(plan) => {
                 ((0..plan.null_safe.len()).collect(), plan.window.as_ref().map(|window| window.end))
             }

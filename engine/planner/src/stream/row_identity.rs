@@ -88,7 +88,7 @@ fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
     let node = &builder.plan[id];
     let (input, all) = (node.inputs.first()?.from, || Some((0..node.schema.fields().len()).collect()));
     match node.op {
-        Op::GroupAggregate(_) | Op::Distinct(_) | Op::WindowAggregate { .. } | Op::SessionAggregate(_) => all(),
+        Op::GroupAggregate(_) | Op::Distinct(_) | Op::WindowAggregate { .. } | Op::SessionAggregate { .. } => all(),
         Op::Intersect(_) | Op::Except(_) => all(),
         // They choose the rows to retract by their values.
         Op::TemporalFilter(_) | Op::TopN(_) | Op::Deduplicate(_) | Op::ChangingOver { .. }

@@ -76,7 +76,7 @@ impl ScriptPlanner<'_> {
             .plan
             .nodes
             .iter()
-            .any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate(_)));
+            .any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate { .. }));
         let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
         let last = &builder.plan[stream.node].op;
         // An interval join only emits final rows.

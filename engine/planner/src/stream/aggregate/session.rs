@@ -17,6 +17,7 @@ use crate::operators::rank::{Clock, Partitioning};
 use crate::operators::session::{SessionPlan, SessionWindows};
 use crate::parse::interval::literal;
 use crate::parse::window::WINDOW_COLUMNS;
+use crate::settings::AggregatePhases;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
 use crate::stream::op::StreamOp;
@@ -165,7 +166,8 @@ pub(crate) fn aggregate(
     let described = (!described.is_empty()).then(|| described.join(", "));
     let info = info(builder, &plan)?.changes(changes).notes(described.as_slice()).shown(&shown);
     let output = plan.output_schema();
-    let node = rows.node(builder, info, &output, Some(clock), StreamOp::SessionAggregate(plan));
+    let op = StreamOp::SessionAggregate { plan, combines: builder.phases != AggregatePhases::One };
+    let node = rows.node(builder, info, &output, Some(clock), op);
 
     let base = widened(builder, &DFSchema::empty(), &output)?;
     let mut stream = Stream {
