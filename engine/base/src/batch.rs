@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayData, AsArray, RecordBatch};
-use arrow::buffer::ScalarBuffer;
+use arrow::buffer::{Buffer, ScalarBuffer};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 
 /// The multiplicity of each row of a batch: +1 inserts a row, −1 retracts one. Order inside an epoch has no meaning.
@@ -141,28 +141,50 @@ impl DeltaBatch {
 /// Bytes of the buffers that `rows` uses. A buffer shared by several slices counts in each slice by its part. Long texts are estimated.
 #[must_use]
 pub fn rows_bytes(rows: &RecordBatch) -> usize {
-    let of = |data: ArrayData| {
-        data.get_slice_memory_size().map_or_else(|_| data.get_array_memory_size(), |own| own + viewed_bytes(&data))
-    };
-    rows.columns().iter().map(|column| of(column.to_data())).sum()
+    rows.columns().iter().map(|column| column_bytes(column.as_ref())).sum()
 }
 
-/// The bytes that views point to, which Arrow leaves out of a slice's size. Sampled, because every edge measures every batch.
+/// Every edge measures every batch, so common types avoid `to_data`, which allocates.
+fn column_bytes(column: &dyn Array) -> usize {
+    let own = match column.data_type() {
+        DataType::Boolean => column.len().div_ceil(8),
+        DataType::Utf8View => {
+            let texts = column.as_string_view();
+            size_of::<u128>() * texts.len() + sampled_bytes(texts.views(), texts.data_buffers())
+        }
+        DataType::Struct(_) => column.as_struct().columns().iter().map(|member| column_bytes(member.as_ref())).sum(),
+        other => match other.primitive_width() {
+            Some(width) => width * column.len(),
+            None => return data_bytes(&column.to_data()),
+        },
+    };
+    own + column.nulls().map_or(0, |_| column.len().div_ceil(8))
+}
+
+fn data_bytes(data: &ArrayData) -> usize {
+    data.get_slice_memory_size().map_or_else(|_| data.get_array_memory_size(), |own| own + viewed_bytes(data))
+}
+
+/// The bytes that views point to, which Arrow leaves out of a slice's size.
 fn viewed_bytes(data: &ArrayData) -> usize {
+    match (data.data_type(), data.buffers()) {
+        (DataType::Utf8View | DataType::BinaryView, [_, buffers @ ..]) => sampled_bytes(&data.buffer(0)[..data.len()], buffers),
+        _ => data.child_data().iter().map(viewed_bytes).sum(),
+    }
+}
+
+/// Estimates the bytes of `buffers` that `views` point to.
+fn sampled_bytes(views: &[u128], buffers: &[Buffer]) -> usize {
     const SAMPLE: usize = 32;
     const INLINE_BYTES: usize = 12;
-    let (DataType::Utf8View | DataType::BinaryView, [_, buffers @ ..]) = (data.data_type(), data.buffers()) else {
-        return data.child_data().iter().map(viewed_bytes).sum();
-    };
     if buffers.is_empty() {
         return 0;
     }
-    let step = (data.len() / SAMPLE) | 1;
-    let lengths = data.buffer::<u128>(0)[..data.len()].iter().step_by(step).map(|view| *view as u32 as usize);
+    let lengths = views.iter().step_by((views.len() / SAMPLE) | 1).map(|view| *view as u32 as usize);
     let sampled = lengths.len().max(1);
-    let bytes = lengths.filter(|length| *length > INLINE_BYTES).sum::<usize>() * data.len() / sampled;
+    let bytes = lengths.filter(|length| *length > INLINE_BYTES).sum::<usize>() * views.len() / sampled;
     // Many views may point to one text.
-    bytes.min(buffers.iter().map(arrow::buffer::Buffer::len).sum())
+    bytes.min(buffers.iter().map(Buffer::len).sum())
 }
 
 /// Approximate memory of `count` values of a column from `start` on, without a copy or an allocation. Elements of lists and texts count for

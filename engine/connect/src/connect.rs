@@ -26,7 +26,7 @@ pub use crate::table::secrets::Secrets;
 pub use crate::table::table_options;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 pub use crate::traits::run::{ConnectorStatus, FileMirror, Generation, JobRun, RunCheckpoints, RunFlags, Slot};
-pub use crate::traits::sink::{ChangelogMode, Changes, LOCAL_TIME_ZONE, Sink, SinkRef, SinkWriter};
+pub use crate::traits::sink::{ChangelogMode, Changes, DirectWriter, LOCAL_TIME_ZONE, Sink, SinkRef, SinkWriter};
 pub use crate::traits::source::{
     EventTime, FUTURE_SPLITS, Position, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef,
 };

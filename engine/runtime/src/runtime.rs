@@ -24,6 +24,7 @@ pub use crate::job::progress::{
 };
 #[doc(hidden)]
 pub use crate::job::pulse::Pulse;
+pub use crate::job::tuning::Tuning;
 #[allow(deprecated, reason = "released names")]
 pub use crate::legacy::*;
 #[doc(inline)]

@@ -231,6 +231,7 @@ impl PipelineBuilder {
         for node in &plan.graph.nodes {
             if let (Role::Source(spec), Ok(feed)) = (&node.role, tables.feed(&node.name)) {
                 feed.has_watermark.store(spec.watermark.is_some(), Ordering::Relaxed);
+                feed.is_read_on_core.store(plan.tuning.prefers_latency, Ordering::Relaxed);
             }
         }
         tables.keep_read(|name| plan.graph.nodes.iter().any(|node| node.name == name && matches!(node.role, Role::Source(_))));

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
-use std::task::Poll;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use arrow::array::{Array, RecordBatch};
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::columns;
 use super::life::Life;
-use super::queue::Queue;
+use super::queue::{Queue, Waiting};
 use crate::batch::{DeltaBatch, Weights, values_bytes};
 use crate::connect::EventTime;
 use crate::error::{Code, Diagnostic, Result};
@@ -46,6 +46,10 @@ pub(super) struct Feed {
     /// Reports of event time that were put into the queue in this run.
     pub(super) time_reports: AtomicU64,
     pub(super) has_watermark: AtomicBool,
+    /// Whether the core takes rows from the queue itself, instead of a thread that reads ahead.
+    pub(super) is_read_on_core: AtomicBool,
+    /// Wakes that core.
+    pub(super) reader: OnceLock<Waker>,
     /// Fires when everything has been read and no more rows will arrive.
     pub(super) end: End,
     /// Set when the job's source has been opened.
@@ -53,23 +57,39 @@ pub(super) struct Feed {
     pub(super) life: Arc<Life>,
 }
 
-/// A one-time event that threads can wait for.
+/// A one-time event that threads and cores can wait for.
 #[derive(Debug, Default)]
 pub(super) struct End {
-    has_come: Mutex<bool>,
+    has_come: AtomicBool,
+    cores: Mutex<Vec<Waker>>,
     news: Condvar,
 }
 
 impl End {
+    fn cores(&self) -> MutexGuard<'_, Vec<Waker>> {
+        self.cores.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn come(&self) {
-        *self.has_come.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.has_come.store(true, Ordering::Release);
+        let cores = std::mem::take(&mut *self.cores());
         self.news.notify_all();
+        cores.into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn has_come(&self) -> bool {
+        self.has_come.load(Ordering::Acquire)
+    }
+
+    /// Has `waker` called if the event occurs later.
+    pub(super) fn remember(&self, waker: &Waker) {
+        self.cores().push(waker.clone());
     }
 
     /// Waits up to `patience` for the event; returns whether it has occurred.
     pub(super) fn wait(&self, patience: Duration) -> bool {
-        let has_come = self.has_come.lock().unwrap_or_else(PoisonError::into_inner);
-        *self.news.wait_timeout_while(has_come, patience, |has_come| !*has_come).unwrap_or_else(PoisonError::into_inner).0
+        drop(self.news.wait_timeout_while(self.cores(), patience, |_| !self.has_come()));
+        self.has_come()
     }
 }
 
@@ -376,8 +396,13 @@ impl Feed {
             FeedItem::Time(_) => self.time_reports.fetch_add(1, Ordering::Relaxed),
         };
         waiting.put(fed, bytes);
-        self.queue.tell(waiting);
+        self.tell_reader(waiting);
         Ok(OfferOutcome::Taken)
+    }
+
+    fn tell_reader(&self, waiting: MutexGuard<'_, Waiting<FeedItem>>) {
+        self.queue.tell(waiting);
+        self.reader.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
     /// Queues rows given up front. They are already in memory, so the limit doesn't apply.
@@ -389,7 +414,7 @@ impl Feed {
     pub(super) fn close(&self) {
         let mut waiting = self.queue.look();
         waiting.is_closed = true;
-        self.queue.tell(waiting);
+        self.tell_reader(waiting);
     }
 
     /// Rejects further rows until the next start.

@@ -11,7 +11,7 @@ use super::changes::ChangeBatch;
 use super::input::{RECHECK_INTERVAL, held_bytes};
 use super::life::Life;
 use super::queue::{Queue, Waiting};
-use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, Sink, SinkWriter};
+use crate::connect::{ChangelogMode, Changes, CoreInit, DirectWriter, Ring, Sink, SinkWriter};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 
@@ -35,7 +35,7 @@ pub(super) struct Outlet {
     given: AtomicU64,
     done: AtomicU64,
     /// The last epoch that each writer has ended; removed with the writer.
-    writers: Mutex<BTreeMap<u64, Epoch>>,
+    writers: Mutex<BTreeMap<u64, Arc<AtomicU64>>>,
     opened: AtomicU64,
 }
 
@@ -61,7 +61,7 @@ impl Outlet {
         !self.is_taken.swap(true, Ordering::AcqRel)
     }
 
-    fn writers(&self) -> MutexGuard<'_, BTreeMap<u64, Epoch>> {
+    fn writers(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<AtomicU64>>> {
         self.writers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,6 +78,11 @@ impl Outlet {
         self.done.swap(given, Ordering::AcqRel) != given
     }
 
+    /// Whether the reader has nothing to take or to acknowledge. Takes no lock, so that polling doesn't hold up the job.
+    pub(super) fn is_settled(&self) -> bool {
+        self.done.load(Ordering::Acquire) == self.put.load(Ordering::Acquire)
+    }
+
     /// Whether no more changes will arrive.
     pub(super) fn is_ended(&self) -> bool {
         self.life.is_finished() && self.writers().is_empty()
@@ -90,7 +95,7 @@ impl Outlet {
 
     /// Whether all changes up to and including `epoch` have been queued or read.
     pub(super) fn has_reached(&self, epoch: Epoch) -> bool {
-        self.writers().values().all(|ended| *ended >= epoch)
+        self.writers().values().all(|ended| ended.load(Ordering::Acquire) >= epoch.0)
     }
 
     /// Whether its writers may have to wait for the reader.
@@ -118,19 +123,29 @@ impl Outlet {
         Ok(waiting)
     }
 
+    fn has_capacity(&self, waiting: &Waiting<ChangeBatch>) -> bool {
+        waiting.has_capacity(if self.life.is_draining() { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
+    }
+
     fn write(&self, changes: &Changes) -> Result<()> {
-        let bytes = held_bytes(&changes.rows);
-        let has_capacity = |waiting: &Waiting<ChangeBatch>| {
-            waiting.has_capacity(if self.life.is_draining() { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
-        };
-        let mut waiting = self.wait_for_reader(self.queue.look(), has_capacity)?;
-        if waiting.is_abandoned || self.life.is_aborted() {
-            return Ok(());
-        }
-        waiting.put(ChangeBatch::new(changes.rows.clone(), changes.kinds.clone()), bytes);
-        self.put.fetch_add(1, Ordering::AcqRel);
-        self.queue.tell(waiting);
+        let batch = queued(changes);
+        self.put(self.wait_for_reader(self.queue.look(), |waiting| self.has_capacity(waiting))?, batch);
         Ok(())
+    }
+
+    fn try_write(&self, changes: &Changes) -> bool {
+        let batch = queued(changes);
+        let Some(waiting) = self.queue.try_look().filter(|waiting| self.has_capacity(waiting)) else { return false };
+        self.put(waiting, batch);
+        true
+    }
+
+    fn put(&self, mut waiting: MutexGuard<'_, Waiting<ChangeBatch>>, (batch, bytes): (ChangeBatch, usize)) {
+        if !waiting.is_abandoned && !self.life.is_aborted() {
+            waiting.put(batch, bytes);
+            self.put.fetch_add(1, Ordering::AcqRel);
+            self.queue.tell(waiting);
+        }
     }
 
     /// Waits until the reader has acknowledged everything queued so far: a completed checkpoint must not cover unread changes.
@@ -140,6 +155,11 @@ impl Outlet {
         let is_read = |_: &Waiting<ChangeBatch>| self.done.load(Ordering::Acquire) >= put || self.life.is_draining();
         self.wait_for_reader(waiting, is_read).map(drop)
     }
+}
+
+/// Changes as the reader gets them, and their size in the queue.
+fn queued(changes: &Changes) -> (ChangeBatch, usize) {
+    (ChangeBatch::new(changes.rows.clone(), changes.kinds.clone()), held_bytes(&changes.rows))
 }
 
 /// The planned sink.
@@ -157,23 +177,45 @@ impl Sink for OutletSink {
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let id = self.0.opened.fetch_add(1, Ordering::Relaxed);
-        self.0.writers().insert(id, Epoch(0));
-        Ok(Box::new(OutletWriter { id, outlet: self.0.clone() }))
+        let ended = Arc::<AtomicU64>::default();
+        self.0.writers().insert(id, ended.clone());
+        Ok(Box::new(OutletWriter { id, outlet: self.0.clone(), ended }))
     }
 }
 
 struct OutletWriter {
     id: u64,
     outlet: Arc<Outlet>,
+    ended: Arc<AtomicU64>,
+}
+
+/// Writes for an [`OutletWriter`] while the reader keeps up.
+struct DirectOutletWriter {
+    outlet: Arc<Outlet>,
+    ended: Arc<AtomicU64>,
+}
+
+impl DirectWriter for DirectOutletWriter {
+    fn try_write(&mut self, changes: &Changes) -> bool {
+        changes.rows.num_rows() == 0 || self.outlet.try_write(changes)
+    }
+
+    fn end_epoch(&mut self, epoch: Epoch) {
+        self.ended.fetch_max(epoch.0, Ordering::Release);
+    }
 }
 
 impl SinkWriter for OutletWriter {
+    fn direct(&mut self) -> Option<Box<dyn DirectWriter>> {
+        Some(Box::new(DirectOutletWriter { outlet: self.outlet.clone(), ended: self.ended.clone() }))
+    }
+
     fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
         if changes.rows.num_rows() == 0 { Ok(()) } else { self.outlet.write(changes) }
     }
 
     fn end_epoch(&mut self, epoch: Epoch) -> Result<()> {
-        self.outlet.writers().insert(self.id, epoch);
+        self.ended.fetch_max(epoch.0, Ordering::Release);
         Ok(())
     }
 

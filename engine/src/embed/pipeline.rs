@@ -83,7 +83,7 @@ impl Pipeline {
             view.start(options.cores);
         }
         let checkpoints = options.checkpoints.clone();
-        let job = Job::start(plan.graph.clone(), options);
+        let job = Job::start_tuned(None, plan.graph.clone(), options, plan.tuning);
         tables.life.begin(job.pulse());
         job.pulse().call_at_end(Waker::from(tables.clone()));
         Self { job, plan, tables, checkpoints, _pressure: pressure, patience, restored }

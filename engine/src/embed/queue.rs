@@ -1,9 +1,12 @@
 //! The queue between a program and its job. Both blocking threads and tasks of any async runtime can wait on it.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::task::{Context, Waker};
 use std::time::Duration;
+
+/// How often a core tries to take the lock before it does something else. Others hold it for less than a microsecond.
+const LOCK_TRIES_MAX: usize = 64;
 
 /// A queue that wakes waiting threads and tasks when it changes.
 #[derive(Debug)]
@@ -24,6 +27,8 @@ pub(super) struct Waiting<T> {
     /// The consumer is gone.
     pub(super) is_abandoned: bool,
     wakers: Vec<Waker>,
+    /// Threads in [`Queue::wait`]. Notifying is a system call even if there are none.
+    sleepers: usize,
 }
 
 impl<T> Default for Queue<T> {
@@ -35,6 +40,7 @@ impl<T> Default for Queue<T> {
             is_stopped: false,
             is_abandoned: false,
             wakers: Vec::new(),
+            sleepers: 0,
         };
         Self { waiting: Mutex::new(waiting), news: Condvar::new() }
     }
@@ -46,16 +52,33 @@ impl<T> Queue<T> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Like [`Self::look`], for a core, which must not block. `None` while another thread holds the lock.
+    pub(super) fn try_look(&self) -> Option<MutexGuard<'_, Waiting<T>>> {
+        for _ in 0..LOCK_TRIES_MAX {
+            match self.waiting.try_lock() {
+                Ok(waiting) => return Some(waiting),
+                Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+                Err(TryLockError::WouldBlock) => std::hint::spin_loop(),
+            }
+        }
+        None
+    }
+
     /// Waits for a notification, at most for `patience`.
-    pub(super) fn wait<'a>(&'a self, waiting: MutexGuard<'a, Waiting<T>>, patience: Duration) -> MutexGuard<'a, Waiting<T>> {
-        self.news.wait_timeout(waiting, patience).unwrap_or_else(PoisonError::into_inner).0
+    pub(super) fn wait<'a>(&'a self, mut waiting: MutexGuard<'a, Waiting<T>>, patience: Duration) -> MutexGuard<'a, Waiting<T>> {
+        waiting.sleepers += 1;
+        let mut waiting = self.news.wait_timeout(waiting, patience).unwrap_or_else(PoisonError::into_inner).0;
+        waiting.sleepers -= 1;
+        waiting
     }
 
     /// Wakes all waiters.
     pub(super) fn tell(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
-        let wakers = std::mem::take(&mut waiting.wakers);
+        let (wakers, has_sleepers) = (std::mem::take(&mut waiting.wakers), waiting.sleepers > 0);
         drop(waiting);
-        self.news.notify_all();
+        if has_sleepers {
+            self.news.notify_all();
+        }
         wakers.into_iter().for_each(Waker::wake);
     }
 }

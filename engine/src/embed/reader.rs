@@ -1,6 +1,8 @@
 //! The job's side of an [`Input`](super::Input): one core reads it and tracks the position.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+use std::task::Waker;
 use std::time::Instant;
 
 use arrow::datatypes::SchemaRef;
@@ -8,6 +10,7 @@ use serde_json::{Value, json};
 use twox_hash::XxHash3_64;
 
 use super::input::{Feed, FeedItem, RECHECK_INTERVAL, Start, held_bytes};
+use super::queue::Waiting;
 use crate::connect::memory::project::project;
 use crate::connect::{CoreInit, EventTime, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::error::Result;
@@ -35,7 +38,7 @@ impl FeedSource {
 
     fn reader(&self, init: CoreInit, position: Option<&Position>) -> Box<dyn SourceReader> {
         if self.reading_core(init.cores) != usize::from(init.core.0) {
-            return Box::new(Elsewhere { feed: self.feed.clone(), is_announced: false });
+            return Box::new(Elsewhere { feed: self.feed.clone(), is_announced: false, is_on_core: false });
         }
         let entry = position.and_then(|position| position.get(&ENTRY));
         let field = |name: &str| entry.and_then(|entry| entry.get(name));
@@ -70,7 +73,7 @@ impl Source for FeedSource {
     }
 
     fn ring(&self) -> Ring {
-        Ring::Io
+        if self.feed.is_read_on_core.load(Ordering::Relaxed) { Ring::Core } else { Ring::Io }
     }
 
     fn is_resumable(&self) -> bool {
@@ -97,15 +100,23 @@ impl Source for FeedSource {
 struct Elsewhere {
     feed: Arc<Feed>,
     is_announced: bool,
+    is_on_core: bool,
 }
 
 impl SourceReader for Elsewhere {
+    fn set_waker(&mut self, waker: &Waker) -> bool {
+        self.feed.end.remember(waker);
+        self.is_on_core = true;
+        true
+    }
+
     fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         if !self.is_announced {
             out.push(SourceEvent::SplitOpened(SPLIT));
             return Ok(SourcePoll::More);
         }
-        if !self.feed.end.wait(RECHECK_INTERVAL) {
+        let has_ended = if self.is_on_core { self.feed.end.has_come() } else { self.feed.end.wait(RECHECK_INTERVAL) };
+        if !has_ended {
             return Ok(SourcePoll::Idle);
         }
         out.push(SourceEvent::SplitFinished(SPLIT));
@@ -130,7 +141,27 @@ struct FeedReader {
     told: Vec<(SplitId, EventTime)>,
 }
 
+/// Locks the queue: on the core only if that needs no waiting, and on a thread when there is something to read or it is time to
+/// check for a stop.
+fn lock_queue(feed: &Feed) -> Option<MutexGuard<'_, Waiting<FeedItem>>> {
+    if feed.reader.get().is_some() {
+        return feed.queue.try_look();
+    }
+    let mut waiting = feed.queue.look();
+    let until = Instant::now() + RECHECK_INTERVAL;
+    while waiting.is_empty() && !waiting.is_closed && Instant::now() < until {
+        waiting = feed.queue.wait(waiting, until.saturating_duration_since(Instant::now()));
+    }
+    Some(waiting)
+}
+
 impl SourceReader for FeedReader {
+    fn set_waker(&mut self, waker: &Waker) -> bool {
+        // Under the lock, so that a push either sees the waker or is seen by the first poll.
+        let _waiting = self.feed.queue.look();
+        self.feed.reader.set(waker.clone()).is_ok()
+    }
+
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         if self.is_finished {
             return Ok(SourcePoll::Finished);
@@ -139,11 +170,7 @@ impl SourceReader for FeedReader {
             out.push(SourceEvent::SplitOpened(SPLIT));
         }
         let mut taken = Vec::new();
-        let mut waiting = self.feed.queue.look();
-        let until = Instant::now() + RECHECK_INTERVAL;
-        while waiting.is_empty() && !waiting.is_closed && Instant::now() < until {
-            waiting = self.feed.queue.wait(waiting, until.saturating_duration_since(Instant::now()));
-        }
+        let Some(mut waiting) = lock_queue(&self.feed) else { return Ok(SourcePoll::More) };
         let (mut rows, mut bytes) = (0, 0);
         while rows < rows_max.max(1)
             && bytes < POLL_BYTES_MAX

@@ -72,6 +72,9 @@ impl Subscription {
         }
         // Check this before the queue, so that everything sent before the end is already queued.
         let is_ended = self.outlet.is_ended();
+        if !is_ended && cx.is_none() && self.outlet.is_settled() {
+            return Poll::Pending;
+        }
         let mut waiting = self.outlet.queue.look();
         let is_done_with_more = self.outlet.acknowledge_delivered();
         let batch = self.outlet.take(&mut waiting);

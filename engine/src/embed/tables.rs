@@ -146,6 +146,8 @@ impl Program for Tables {
                 pushed: 0.into(),
                 time_reports: 0.into(),
                 has_watermark: AtomicBool::new(false),
+                is_read_on_core: AtomicBool::new(false),
+                reader: OnceLock::new(),
                 end: End::default(),
                 start: OnceLock::new(),
                 life: self.life.clone(),

@@ -11,6 +11,7 @@ mod golden;
 mod joins;
 mod larger_than_memory;
 mod late;
+mod latency;
 mod planning;
 mod random;
 mod ranks;

@@ -163,7 +163,7 @@ fn wait_for_seat(host: &Host, group: &Group) -> Result<Option<Seats>, Diagnostic
 /// Has a seat join the next run.
 pub(super) fn join(worker: &Worker, plan: &JobPlan, options: JobOptions) -> Job {
     plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
-    Job::start_as(worker, plan.graph.clone(), options)
+    Job::start_tuned(Some(worker), plan.graph.clone(), options, plan.tuning)
 }
 
 /// One worker's part of the job, as this process runs it: its own, or a guest's.

@@ -166,7 +166,7 @@ impl Child {
                 break (End::Idle, Vec::new());
             }
             plan.views.values().for_each(|view| view.set_keeps_final_rows(job.exports_views));
-            let run = Job::start_as(&worker, plan.graph.clone(), options.clone());
+            let run = Job::start_tuned(Some(&worker), plan.graph.clone(), options.clone(), plan.tuning);
             let (flowed, mut notes) = self.watch(&group, &plan, &run, &events);
             let end = group.end_of(&run, || self.is_asked_to_end());
             self.report_progress(&group, &plan, &run);

@@ -45,6 +45,8 @@ pub struct JobRun {
     pub sink_tables: Vec<String>,
     /// The [target](crate::connect::Sink::target) of each of `sink_tables`.
     pub sink_targets: Vec<Option<String>>,
+    /// Whether the job runs in latency mode, in which connectors don't wait to fill batches by default.
+    pub prefers_latency: bool,
     is_new_target: bool,
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,

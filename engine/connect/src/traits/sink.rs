@@ -188,6 +188,11 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
 pub trait SinkWriter: Send {
     /// Writes changes of `epoch`.
     fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()>;
+    /// A way for the core to write without waking the writer's thread. Called once, first, on [`Ring::Io`].
+    fn direct(&mut self) -> Option<Box<dyn DirectWriter>> {
+        None
+    }
+
     /// The rows that the last [`Self::write`] skipped because the target rejected them; `on_error` applies to them.
     fn take_rejected(&mut self) -> Vec<Rejected> {
         Vec::new()
@@ -207,4 +212,13 @@ pub trait SinkWriter: Send {
     /// The job ends normally: make everything durable and visible. The last call. Not called if [`Sink::begin_checkpoints`]
     /// returned `true`: then the last checkpoint publishes the rest.
     fn finish(&mut self) -> Result<()>;
+}
+
+/// Takes a [`SinkWriter`]'s calls on the core, while no rows wait for the writer's thread. It never blocks. It may overtake the
+/// writer's other calls, so it doesn't suit sinks that commit with checkpoints.
+pub trait DirectWriter: Send {
+    /// Writes changes if that needs no waiting. `false`: they go to [`SinkWriter::write`].
+    fn try_write(&mut self, changes: &Changes) -> bool;
+    /// Replaces [`SinkWriter::watermark`] and [`SinkWriter::end_epoch`] for this epoch.
+    fn end_epoch(&mut self, epoch: Epoch);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
@@ -187,6 +188,12 @@ pub trait SourceReader: Send {
     /// one. So a reader may deliver the rows of a stretch of time in another order. On [`Ring::Io`] it may block for at most 100 ms before
     /// it returns [`SourcePoll::Idle`].
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll>;
+    /// Called before the first poll on [`Ring::Core`]. `true`: after an idle poll, the reader calls `waker` as soon as it has more.
+    /// Otherwise it is polled again after a pause of up to 10 ms.
+    fn set_waker(&mut self, _waker: &Waker) -> bool {
+        false
+    }
+
     /// Whether the last poll ended at a point that is the same in every run, resumed or not. The watermark of
     /// [fixed splits](Source::fixed_splits) moves only at these points, and at the end. Only on [`Ring::Io`].
     fn ended_step(&self) -> bool {

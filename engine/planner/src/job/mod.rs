@@ -20,6 +20,7 @@ use crate::error::{Diagnostic, Span};
 use crate::explain::analyze::Analysis;
 use crate::explain::{self, ExplainFormat};
 use crate::operators::materialize::ViewHandle;
+use crate::runtime::Tuning;
 use crate::runtime::graph::Graph;
 use crate::settings::Settings;
 use crate::settings::edition::Edition;
@@ -35,6 +36,8 @@ pub struct JobPlan {
     pub graph: Graph,
     /// Its settings.
     pub settings: Settings,
+    /// The settings for [`Job::start_tuned`](crate::runtime::Job::start_tuned).
+    pub tuning: Tuning,
     /// Its materialized views, by name.
     pub views: BTreeMap<String, ViewHandle>,
     /// The results of bare queries, in order, with [`Planner::collect_results`](planner::Planner::collect_results).

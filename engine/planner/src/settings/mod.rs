@@ -7,6 +7,7 @@ pub(crate) mod joins;
 pub(crate) mod logical_rules;
 pub(crate) mod roles;
 pub(crate) mod text;
+pub(crate) mod tuning;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;
@@ -43,7 +44,21 @@ pub const SETTINGS: &[OptionSpec] = &[
         kind: OptionType::Choice(&["throughput", "latency"]),
         default: Some("throughput"),
         required: false,
-        doc: "Preset for engine.tick. throughput: 100 ms; latency: 5 ms.",
+        doc: "throughput: large batches and a tick of 100 ms. latency: small batches and a tick of 5 ms; on one worker, results are emitted as soon as the input is idle.",
+    },
+    OptionSpec {
+        key: tuning::PIN,
+        kind: OptionType::Choice(&["auto", "always"]),
+        default: Some("auto"),
+        required: false,
+        doc: "When each core is pinned to a CPU and takes its memory from that CPU's NUMA node. auto: if the process may use exactly as many CPUs as it has cores; always: also if it may use more, for a job that has the machine to itself. --no-pin takes precedence.",
+    },
+    OptionSpec {
+        key: tuning::SPIN,
+        kind: OptionType::Duration,
+        default: None,
+        required: false,
+        doc: "How long an idle core polls for work before it sleeps: 0 by default, 50 us in latency mode, at most 10 s. A core that spins for a whole tick never sleeps.",
     },
     OptionSpec {
         key: "engine.tick",
@@ -393,6 +408,9 @@ impl Settings {
                     _ => return Err(wrong("throughput or latency")),
                 }
             }
+            tuning::PIN if ["auto", "always"].contains(&value.to_ascii_lowercase().as_str()) => {}
+            tuning::PIN => return Err(wrong("auto or always")),
+            tuning::SPIN => _ = tuning::parse_spin(value).ok_or_else(|| wrong("a duration from 0 to 10 s, such as '50 us'"))?,
             "engine.tick" => {
                 let tick = parse_duration(value).ok_or_else(|| wrong("a duration such as '100 ms'"))?;
                 if tick < Duration::from_millis(1) || tick > Duration::from_secs(10) {
@@ -526,6 +544,8 @@ mod tests {
             "skip",
             "lenient",
             "latency",
+            "always",
+            "50 us",
             "20 ms",
             "64 MiB",
             "two",

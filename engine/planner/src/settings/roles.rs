@@ -33,6 +33,8 @@ const POLICY: OptionType = Choice(&["fail", "skip"]);
 /// A `*` matches any text. Never move a released key into or out of [`Runtime`]: that changes the definitions of running jobs.
 const SETTINGS: &[(&str, Role)] = &[
     ("engine.mode", Runtime),
+    ("engine.pin", Runtime),
+    ("engine.spin", Runtime),
     ("engine.tick", Runtime),
     ("engine.memory", Runtime),
     (super::compilation::SETTING, Runtime),

@@ -64,6 +64,7 @@ enum ToWriter {
 pub(crate) struct CoreCheckpoints {
     coordinator: Arc<Coordinator>,
     /// The epoch at whose end the core cuts next; nothing of a later epoch is processed before.
+    /// [Early epochs](crate::cores::early_epochs) aren't counted.
     at: Epoch,
     /// The previous checkpoint isn't known to be complete. When it is, `at` may move to a later epoch.
     awaits_previous: bool,
@@ -231,11 +232,6 @@ impl CoreCheckpoints {
     /// Whether rows and marks of an epoch may be processed: not if it is after the next cut.
     pub(crate) fn allows(&self, epoch: Epoch) -> bool {
         epoch <= self.at
-    }
-
-    /// The last epoch before the next cut.
-    pub(crate) fn at(&self) -> Epoch {
-        self.at
     }
 
     /// Whether the core may cut, as the previous checkpoint is complete.

@@ -35,7 +35,7 @@ impl Core {
                 Stage::Source(source) => source.epoch(),
                 Stage::Operator(_) | Stage::Union | Stage::Sink(_) => inbox.epoch(),
             };
-            node.done || !checkpoints.allows(epoch)
+            node.done || !checkpoints.allows(self.tick_of(epoch))
         });
         if !has_come {
             return false;

@@ -48,14 +48,17 @@ impl Env for SystemEnv {
     }
 
     fn park(&mut self, wake: &Wake, timeout_us: i64, ready: &mut dyn FnMut() -> bool) {
-        let spin_until = self.now_us().saturating_add(self.spin_us.min(timeout_us));
-        while self.spin_us > 0 && self.now_us() < spin_until {
+        let spin_us = self.spin_us.min(timeout_us);
+        let spin_until = self.now_us().saturating_add(spin_us);
+        while spin_us > 0 && self.now_us() < spin_until {
             if ready() {
                 return;
             }
             std::hint::spin_loop();
         }
-        wake.sleep(Duration::from_micros(u64::try_from(timeout_us).unwrap_or(0)), ready);
+        if spin_us < timeout_us {
+            wake.sleep(Duration::from_micros(u64::try_from(timeout_us - spin_us).unwrap_or(0)), ready);
+        }
     }
 }
 

@@ -7,9 +7,11 @@
 //! returns [`Progress::More`] for a mark or a batch gets its next slice in the next turn: rows, marks and sources are processed
 //! in between.
 
+pub(crate) mod affinity;
 pub(crate) mod alignment;
 pub(crate) mod backfill;
 mod cut;
+pub(crate) mod early_epochs;
 pub mod env;
 pub(crate) mod fan_out;
 pub(crate) mod netting;
@@ -30,6 +32,7 @@ use std::time::Duration;
 use arrow::array::{Int64Array, RecordBatch, StringArray};
 
 use self::backfill::BackfillReader;
+use self::early_epochs::EarlyEpochs;
 use self::env::Env;
 use self::fan_out::FanOut;
 pub(crate) use self::open::{CorePlan, LoadedCore, make_operators};
@@ -63,6 +66,8 @@ const READ_WAIT_MAX_US: i64 = 10_000_000;
 const SLEEP_US_MAX: i64 = 100_000;
 /// Progress is published at marks, and after this long without one, so that a stalled job shows where it is stuck.
 const PUBLISH_US_MAX: i64 = 500_000;
+/// In throughput mode, a busy core gathers rows for an idle one for at most this long, µs.
+const GATHER_US_MAX: i64 = 1_000;
 /// Above this share of the budget, sources get a quarter of their capacity.
 const PRESSURE_PERCENT: usize = 80;
 
@@ -148,6 +153,11 @@ pub(crate) struct Core {
     lockstep_groups: Vec<Vec<usize>>,
     /// Whether a source is read in [steps].
     has_steps: bool,
+    /// Set if epochs end as soon as the input is idle.
+    early: Option<EarlyEpochs>,
+    /// Whether small pieces for other cores wait while this one has work, and when they were last released.
+    gathers_while_busy: bool,
+    released_us: i64,
     inboxes: Vec<Inbox>,
     exchange: Exchange,
     state: CoreState,
@@ -213,8 +223,11 @@ impl Core {
             worked |= self.poll_sources(turn_us)?;
             worked |= self.cut_marks(turn_us)?;
             worked |= self.state.turn()?;
-            worked |= self.exchange.release_idle(&mut self.inboxes)?;
+            worked |= self.release_pieces(worked, turn_us)?;
+            // After the nodes have run, or one that has completed an early epoch might seem to have passed the cut.
+            worked |= self.learn_of_early_epoch();
             worked |= self.advance_checkpoint()?;
+            worked = worked || self.end_idle_epoch(turn_us);
             if self.marks_completed || turn_us - published_us >= PUBLISH_US_MAX {
                 published_us = turn_us;
                 self.marks_completed = false;
@@ -235,6 +248,17 @@ impl Core {
             turn_us = now_us;
         }
         Ok(())
+    }
+
+    /// Sends gathered rows to readers that have nothing else to do, unless more rows are likely to join them soon.
+    fn release_pieces(&mut self, is_busy: bool, now_us: i64) -> Result<bool> {
+        self.exchange.send_credit();
+        // Lanes that take one frame at a time need small frames.
+        if is_busy && self.gathers_while_busy && self.lane_bytes_max > 1 && now_us - self.released_us < GATHER_US_MAX {
+            return Ok(false);
+        }
+        self.released_us = now_us;
+        self.exchange.release_idle(&mut self.inboxes)
     }
 
     fn run_nodes(&mut self) -> Result<bool> {
@@ -261,7 +285,12 @@ impl Core {
 
     /// Whether an epoch is before the next cut.
     fn allows(&self, epoch: Epoch) -> bool {
-        self.checkpoints.as_ref().is_none_or(|checkpoints| checkpoints.allows(epoch))
+        self.checkpoints.as_ref().is_none_or(|checkpoints| checkpoints.allows(self.tick_of(epoch)))
+    }
+
+    /// The number of an epoch without those that [end early](early_epochs), in which checkpoints are planned.
+    fn tick_of(&self, epoch: Epoch) -> Epoch {
+        self.early.as_ref().map_or(epoch, |early| early.tick_of(epoch))
     }
 
     /// Processes one batch, or one slice of a mark.
@@ -510,11 +539,12 @@ impl Core {
         self.agree_on_steps(lane_bytes_max);
         self.choose_file();
         for at in 0..self.nodes.len() {
+            let is_allowed = matches!(&self.nodes[at].stage, Stage::Source(source) if self.allows(source.epoch()));
             let Node { stage: Stage::Source(source), .. } = &mut self.nodes[at] else { continue };
             if source.is_closed() {
                 continue;
             }
-            if self.checkpoints.as_ref().is_some_and(|checkpoints| !checkpoints.allows(source.epoch())) {
+            if !is_allowed {
                 source.hold_back();
                 continue;
             }
@@ -539,6 +569,7 @@ impl Core {
                     profiler.end(at, 0);
                 }
                 worked = true;
+                self.early.iter_mut().for_each(EarlyEpochs::note_input);
                 (node.rows_in, node.bytes_in) = source.read();
                 self.deliver(at)?;
             }
@@ -546,32 +577,39 @@ impl Core {
         Ok(worked)
     }
 
-    /// The epoch up to which marks may be cut here.
-    fn epoch_limit(&self) -> u64 {
-        let open = self.nodes.iter().zip(&self.inboxes).filter(|(node, _)| !node.done && !matches!(node.stage, Stage::Source(_)));
-        let limit = open.map(|(_, inbox)| inbox.epoch().0).min().map_or(u64::MAX, |running| running + EPOCHS_MAX);
-        // Allow the mark of the checkpoint's epoch, but no later one before the cut.
-        self.checkpoints.as_ref().map_or(limit, |checkpoints| limit.min(checkpoints.at().0 + 1))
+    /// Whether a source may end `epoch`: it is before the next cut, and not too far ahead of the other nodes.
+    fn may_end(&self, epoch: Epoch) -> bool {
+        let mut nodes = self.nodes.iter().zip(&self.inboxes);
+        self.allows(epoch)
+            && nodes.all(|(node, inbox)| {
+                node.done || matches!(node.stage, Stage::Source(_)) || epoch.0 < inbox.epoch().0 + EPOCHS_MAX
+            })
+    }
+
+    /// The epoch that the node must end now, if it is a source.
+    fn due_epoch(&self, at: usize, now_us: i64) -> Option<Epoch> {
+        let Stage::Source(source) = &self.nodes[at].stage else { return None };
+        let is_early = source.can_end_early() && self.early.as_ref().is_some_and(|early| early.is_early(source.epoch()));
+        ((is_early || source.is_due(now_us)) && self.may_end(source.epoch())).then(|| source.epoch())
     }
 
     fn cut_marks(&mut self, now_us: i64) -> Result<bool> {
         self.end_step();
         let mut worked = false;
-        for at in 0..self.nodes.len() {
-            let Stage::Source(source) = &mut self.nodes[at].stage else { continue };
-            if !source.is_due(now_us) {
-                continue;
-            }
-            let limit = self.epoch_limit();
-            while let Stage::Source(source) = &mut self.nodes[at].stage
-                && source.is_due(now_us)
-                && source.epoch().0 < limit
-            {
+        // In rounds, so that an early epoch that one source finds is also ended by the sources before it.
+        let mut has_cut = true;
+        while std::mem::take(&mut has_cut) {
+            for at in 0..self.nodes.len() {
+                let Some(epoch) = self.due_epoch(at, now_us) else { continue };
+                let is_early = self.early.as_mut().is_some_and(|early| early.claim(epoch));
+                let Stage::Source(source) = &mut self.nodes[at].stage else { continue };
+                if is_early {
+                    source.end_epoch_early();
+                }
                 let mark = source.cut();
                 self.nodes[at].done = mark.mark.last;
                 self.exchange.mark(at, mark, &mut self.inboxes)?;
-                self.marks_completed = true;
-                worked = true;
+                (self.marks_completed, worked, has_cut) = (true, true, true);
             }
         }
         Ok(worked)
@@ -588,25 +626,25 @@ impl Core {
 
     fn sleep(&mut self) {
         let before_us = self.env.now_us();
-        let mut until_us = before_us.saturating_add(SLEEP_US_MAX);
-        let limit = self.epoch_limit();
+        let mut until_us = before_us.saturating_add(SLEEP_US_MAX).min(self.early.as_ref().map_or(i64::MAX, EarlyEpochs::due_us));
         for node in &self.nodes {
             until_us = until_us.min(node.pause.until_us().unwrap_or(i64::MAX));
             if let Stage::Source(source) = &node.stage
                 && !source.is_closed()
             {
-                if source.epoch().0 < limit {
-                    until_us = until_us.min(source.due_us());
+                if source.due_us() < until_us && self.may_end(source.epoch()) {
+                    until_us = source.due_us();
                 }
                 until_us = until_us.min(source.retry_at_us().unwrap_or(i64::MAX));
             }
         }
-        let Self { env, control, exchange, nodes, inboxes, id, checkpoints, .. } = self;
+        let Self { env, control, exchange, nodes, inboxes, id, checkpoints, early, .. } = self;
         let stopped = control.is_stopped();
         let mut ready = || {
             control.is_aborted()
                 || checkpoints.as_ref().is_some_and(CoreCheckpoints::has_news)
                 || control.is_stopped() != stopped
+                || early.as_ref().is_some_and(EarlyEpochs::has_news)
                 || exchange.has_news(inboxes)
                 || nodes.iter().any(|node| match &node.stage {
                     Stage::Source(source) => source.has_news(),

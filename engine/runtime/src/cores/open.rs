@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::alignment::Alignment;
 use super::backfill::BackfillReader;
+use super::early_epochs::{EarlyEpochs, EpochAgreement};
 use super::env::EnvFactory;
 use super::fan_out::FanOut;
 use super::pause::Pause;
@@ -25,6 +26,7 @@ use crate::job::control::{Control, at_node};
 use crate::job::options::JobOptions;
 use crate::job::profile::{Profile, Profiler};
 use crate::job::progress::CoreProgress;
+use crate::job::tuning::Tuning;
 use crate::operators::{Operator, Output, RowAccounts, Watermark};
 use crate::state::Tables;
 
@@ -36,6 +38,9 @@ pub(crate) struct CorePlan {
     pub graph: Arc<Graph>,
     /// How the job runs.
     pub options: JobOptions,
+    pub tuning: Tuning,
+    /// Which epochs end early.
+    pub early_epochs: Arc<EpochAgreement>,
     /// Which cores are in this process.
     pub placement: Placement,
     /// Which core owns each vnode.
@@ -183,6 +188,10 @@ impl Core {
         for (node, bytes) in nodes.iter_mut().zip(state.bytes_by_node(graph.nodes.len())) {
             node.state_bytes = node.state_bytes.max(bytes);
         }
+        // Workers would need a round trip to agree on an epoch. Files and job tests end epochs by their own rules.
+        let follows_clock = paces.iter().all(|pace| *pace == Pace::Clock)
+            && !nodes.iter().any(|node| matches!(&node.stage, Stage::Source(source) if source.keeps_time()));
+        let has_early_epochs = plan.tuning.prefers_latency && plan.placement.workers == 1 && follows_clock;
         Ok(Self {
             id,
             control: plan.control.clone(),
@@ -190,6 +199,9 @@ impl Core {
             nodes,
             lockstep_groups: graph.lockstep_groups(),
             has_steps: paces.contains(&Pace::Steps),
+            early: has_early_epochs.then(|| EarlyEpochs::new(plan.early_epochs.clone(), plan.placement.index(id))),
+            gathers_while_busy: init.cores > 1 && !plan.tuning.prefers_latency,
+            released_us: 0,
             inboxes,
             exchange,
             state,

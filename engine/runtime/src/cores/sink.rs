@@ -13,7 +13,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::checkpoint::SinkShare;
-use crate::connect::{ChangelogMode, Changes, CoreInit, Rejected, Ring, SinkWriter};
+use crate::connect::{ChangelogMode, Changes, CoreInit, DirectWriter, Rejected, Ring, SinkWriter};
 use crate::cores::netting::Netting;
 use crate::cores::undo::{Corrector, UndoLog, UndoRows, needs_undo_log};
 use crate::error::record::ended_by;
@@ -159,7 +159,10 @@ impl SinkStage {
                 if io.awaits_writes {
                     return Ok(Progress::More);
                 }
-                io.push(Command::EndEpoch(*mark));
+                match io.direct().filter(|_| !mark.last) {
+                    Some(direct) => direct.end_epoch(mark.epoch),
+                    None => io.push(Command::EndEpoch(*mark)),
+                }
                 // With checkpoints, the last checkpoint finishes the writer.
                 if mark.last && self.share.is_none() {
                     io.push(Command::Finish);
@@ -195,6 +198,9 @@ impl SinkStage {
         match &mut self.writer {
             Writer::Core(writer) => writer.write(epoch, &changes),
             Writer::Io(io) => {
+                if io.direct().is_some_and(|direct| direct.try_write(&changes)) {
+                    return Ok(());
+                }
                 let rows = if io.has_written() { changes.rows } else { compact::for_queue(changes.rows)? };
                 let bytes = bytes + undo.as_ref().map_or(0, |(undo, _)| undo.bytes());
                 io.push(Command::Write(epoch, Changes { rows, ..changes }, undo, bytes));
@@ -245,6 +251,7 @@ struct IoShared {
 /// The core's end of the ring to a writer's thread.
 struct IoWriter {
     ring: Producer<Command>,
+    direct: Option<Box<dyn DirectWriter>>,
     /// Commands that didn't fit in the ring: at most those of one call.
     overflow: VecDeque<Command>,
     shared: Arc<IoShared>,
@@ -266,6 +273,8 @@ impl IoWriter {
         undo_log: Option<UndoLog>,
     ) -> Result<Self> {
         let (schema, mode, key) = (node.schema.clone(), spec.mode, spec.key.clone());
+        // Only the thread can keep an undo log.
+        let direct = writer.direct().filter(|_| undo_log.is_none());
         let (ring, mut commands) = RingBuffer::new(COMMANDS_MAX);
         let shared = Arc::new(IoShared::default());
         let (io, core) = (shared.clone(), init.core);
@@ -319,11 +328,16 @@ impl IoWriter {
                 control.wake_core(core);
             }
         })?;
-        Ok(Self { ring, overflow: VecDeque::new(), shared, was_full: false, rejected, awaits_writes: false })
+        Ok(Self { ring, direct, overflow: VecDeque::new(), shared, was_full: false, rejected, awaits_writes: false })
     }
 
     fn has_written(&self) -> bool {
         self.shared.queued_writes.load(Ordering::Acquire) == 0
+    }
+
+    /// The way past the thread, if it would overtake no rows.
+    fn direct(&mut self) -> Option<&mut Box<dyn DirectWriter>> {
+        self.direct.as_mut().filter(|_| self.shared.queued_writes.load(Ordering::Acquire) == 0)
     }
 
     fn room(&self) -> bool {

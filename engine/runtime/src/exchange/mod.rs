@@ -465,15 +465,18 @@ impl Exchange {
         Ok(any)
     }
 
-    /// Sends credit to other workers, and gathered rows to readers that have nothing else to do; returns whether there were
-    /// such rows.
-    pub fn release_idle(&mut self, inboxes: &mut [Inbox]) -> Result<bool> {
+    /// Tells other workers how much was taken from their lanes.
+    pub fn send_credit(&mut self) {
         if let Some((peers, _)) = &self.links.remote {
             for (edge, from) in self.owed.drain(..) {
                 let taken = self.links.credits.at(edge, from, self.links.core).load(Ordering::Relaxed);
                 peers.send_credit(edge, from, self.links.core, taken);
             }
         }
+    }
+
+    /// Sends gathered rows to readers that have nothing else to do; returns whether there were any.
+    pub fn release_idle(&mut self, inboxes: &mut [Inbox]) -> Result<bool> {
         let mut any = false;
         for edge in 0..self.edges.len() {
             for to in 0..self.links.cores() {

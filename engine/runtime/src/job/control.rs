@@ -164,9 +164,14 @@ impl Control {
         self.wakes[self.placement.index(core)].notify();
     }
 
+    /// Wakes all cores. Takes no lock.
+    pub fn wake_cores(&self) {
+        self.wakes.iter().for_each(Wake::notify);
+    }
+
     /// Wakes all cores and I/O threads.
     pub fn wake_all(&self) {
-        self.wakes.iter().for_each(Wake::notify);
+        self.wake_cores();
         for (_, thread) in &*lock(&self.io_threads) {
             thread.thread().unpark();
         }

@@ -22,6 +22,7 @@ use crate::cluster::{Peers, Placement, Seat};
 use crate::connect::JobRun;
 use crate::cores::CorePlan;
 use crate::cores::alignment::Alignment;
+use crate::cores::early_epochs::EpochAgreement;
 use crate::cores::env::{Env, EnvFactory, OffsetClock, SystemEnv};
 use crate::defects::Defect;
 use crate::error::{Code, Diagnostic, Result};
@@ -32,6 +33,7 @@ use crate::job::control::{Control, at_node, panicked_over_rows};
 use crate::job::gate::Gate;
 use crate::job::options::JobOptions;
 use crate::job::profile::Profile;
+use crate::job::tuning::Tuning;
 use crate::operators::RowPolicy;
 use crate::time::TickSchedule;
 
@@ -44,6 +46,7 @@ const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
 pub(crate) struct Setup {
     pub graph: Arc<Graph>,
     pub options: JobOptions,
+    pub tuning: Tuning,
     pub placement: Placement,
     pub control: Arc<Control>,
     pub seat: Arc<Seat>,
@@ -245,6 +248,7 @@ impl Driver {
             .shared_by(graph.io_tables())
             .on_worker(placement.worker, placement.workers, state.joined_us)
             .with_generation(seat.job_uid.as_deref(), self.directory.is_some().then_some(state.job.as_str()), state.run);
+        run.prefers_latency = self.setup.tuning.prefers_latency;
         run.has_other_revisions = !state.revisions.is_empty();
         run.sink_tables = graph.sinks().iter().map(|(name, _)| name.split('#').next().unwrap_or(name).to_owned()).collect();
         run.sink_targets = graph.sinks().iter().map(|(_, sink)| sink.target()).collect();
@@ -292,6 +296,8 @@ impl Driver {
         let plan = CorePlan {
             graph: graph.clone(),
             options: options.clone(),
+            tuning: self.setup.tuning,
+            early_epochs: Arc::new(EpochAgreement::new(placement.cores_each)),
             placement: *placement,
             owners: VnodeMap::new(state.owners.clone(), placement.cores()),
             env: self.env.clone(),

@@ -7,6 +7,7 @@ pub(crate) mod options;
 pub(crate) mod profile;
 pub(crate) mod progress;
 pub(crate) mod pulse;
+pub(crate) mod tuning;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -25,12 +26,14 @@ use self::progress::{
     JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources, without_idle,
 };
 use self::pulse::Pulse;
+use self::tuning::Tuning;
 use crate::checkpoint::{CheckpointStats, Directory};
 use crate::cluster::{Monitor, NetworkStats, Peers, Placement, Seat, Worker};
 use crate::connect::ConnectorStatus;
+use crate::cores::affinity::cpus_for;
 use crate::cores::alignment::Alignment;
 use crate::cores::state::BUDGET_BYTES_MIN;
-use crate::cores::thread::{CoreThread, cpus_for};
+use crate::cores::thread::CoreThread;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::exchange::{Credits, Links};
 use crate::graph::{Graph, Role};
@@ -61,14 +64,20 @@ impl Job {
     /// ones, are returned by [`Self::wait`].
     #[must_use]
     pub fn start(graph: Graph, options: JobOptions) -> Self {
-        Self::launch(None, graph, options, None)
+        Self::start_tuned(None, graph, options, Tuning::default())
+    }
+
+    /// [`Self::start`], or with a worker [`Self::start_as`], for a job whose settings have a [`Tuning`].
+    #[must_use]
+    pub fn start_tuned(worker: Option<&Worker>, graph: Graph, options: JobOptions, tuning: Tuning) -> Self {
+        Self::launch(worker, graph, tuning.apply(options), tuning, None)
     }
 
     /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
     #[must_use]
     pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
         let profile = Arc::<Profile>::default();
-        (Self::launch(None, graph, options, Some(profile.clone())), profile)
+        (Self::launch(None, graph, options, Tuning::default(), Some(profile.clone())), profile)
     }
 
     /// Joins the next run of a job as one of its workers, and returns at once. `graph` must be newly planned, for the cores of all
@@ -77,10 +86,16 @@ impl Job {
     /// [`Self::wait`] fails with [`Code::RunInterrupted`] if another worker has ended the run. Join again then.
     #[must_use]
     pub fn start_as(worker: &Worker, graph: Graph, options: JobOptions) -> Self {
-        Self::launch(Some(worker), graph, options, None)
+        Self::start_tuned(Some(worker), graph, options, Tuning::default())
     }
 
-    fn launch(worker: Option<&Worker>, mut graph: Graph, options: JobOptions, profile: Option<Arc<Profile>>) -> Self {
+    fn launch(
+        worker: Option<&Worker>,
+        mut graph: Graph,
+        options: JobOptions,
+        tuning: Tuning,
+        profile: Option<Arc<Profile>>,
+    ) -> Self {
         let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
         let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
         if placement.workers > 1 {
@@ -99,7 +114,7 @@ impl Job {
             started: Instant::now(),
             ended: Mutex::new(None),
         };
-        if let Err(failure) = job.spawn(worker, placement, options, profile) {
+        if let Err(failure) = job.spawn(worker, placement, options, tuning, profile) {
             job.control.fail(failure);
         }
         job
@@ -110,6 +125,7 @@ impl Job {
         worker: Option<&Worker>,
         placement: Placement,
         options: JobOptions,
+        tuning: Tuning,
         profile: Option<Arc<Profile>>,
     ) -> Result<()> {
         check(&options, placement)?;
@@ -126,7 +142,7 @@ impl Job {
         });
         self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
         let gate = Arc::<Gate>::default();
-        let mut cpus = cpus_for(&options).into_iter();
+        let mut cpus = cpus_for(&options, tuning, placement.worker).into_iter();
         for links in Links::mesh(placement, &credits, &control, remote) {
             let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());
             let thread = CoreThread { control, gate, seat, running, cpu: cpus.next() }.spawn(&options.name, links)?;
@@ -147,6 +163,7 @@ impl Job {
         let setup = Setup {
             graph,
             options,
+            tuning,
             placement,
             control: control.clone(),
             seat,

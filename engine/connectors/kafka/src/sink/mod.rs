@@ -140,6 +140,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// How long records wait for others to share their request, unless the table says: not at all, or librdkafka's default.
+    fn default_linger_ms(&self) -> u64 {
+        if self.run.prefers_latency { 0 } else { 5 }
+    }
+
     fn check_abort(&self) -> Result<()> {
         if self.run.is_aborted() {
             Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted while the sink was waiting"))

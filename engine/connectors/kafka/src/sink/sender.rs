@@ -109,6 +109,7 @@ impl Sender {
         let mut config = session.login.producer(&[
             ("enable.idempotence", "true"),
             ("partitioner", "murmur2_random"),
+            ("linger.ms", &session.default_linger_ms().to_string()),
             ("message.max.bytes", &request_bytes.to_string()),
             ("queue.buffering.max.kbytes", &(half.max(2 * request_bytes) >> 10).to_string()),
             ("queue.buffering.max.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),

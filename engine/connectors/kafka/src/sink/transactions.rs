@@ -25,8 +25,6 @@ use crate::client::{REQUEST, RETRY, list};
 use crate::error::{Code, Diagnostic, Result};
 use crate::{ffi, internal, lock};
 
-/// librdkafka's default of `linger.ms`.
-const LINGER_MS: u64 = 5;
 /// Unless a writer waits, one request confirms the transactions of this much time.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest pause between such requests.
@@ -131,7 +129,8 @@ impl Thread {
 
     /// Returns when the queue is closed.
     fn send_all(&mut self, sender: &Sender) -> Result<()> {
-        let linger = Duration::from_millis(self.session.login.of_producers("linger.ms").unwrap_or(LINGER_MS));
+        let linger_ms = self.session.login.of_producers("linger.ms").unwrap_or(self.session.default_linger_ms());
+        let linger = Duration::from_millis(linger_ms);
         let (mut claimed, mut checked) = (Instant::now(), Instant::now());
         self.renew_stamp(sender)?;
         loop {

@@ -31,9 +31,11 @@ use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
+use crate::runtime::Tuning;
 use crate::settings::compilation::Compilation;
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
+use crate::settings::tuning;
 use crate::settings::version::{self, PlanRule, PlanVersion};
 use crate::settings::{LengthPolicy, Settings, roles, text};
 use crate::stream::program::Program;
@@ -81,6 +83,7 @@ struct ScriptPlanner<'o> {
     /// The value of `plan.version`.
     version_setting: Option<PlanVersion>,
     compilation: Compilation,
+    tuning: Tuning,
     /// The versioned rules that had a chance to apply since this was last emptied.
     rules_met: RefCell<BTreeSet<PlanRule>>,
     program: Option<&'o dyn Program>,
@@ -145,6 +148,7 @@ fn plan_script(
         trace,
         version_setting: version::configured(&options.config),
         compilation: Compilation::configured(&options.config),
+        tuning: tuning::configured(&options.config),
         rules_met: RefCell::default(),
         program,
         session,
@@ -300,6 +304,7 @@ impl ScriptPlanner<'_> {
             }
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                tuning::set(&mut self.tuning, &set.key, &set.value);
                 self.compilation = self.compilation.after(&set.key, &set.value);
                 if set.key.eq_ignore_ascii_case(version::SETTING) {
                     self.version_setting = PlanVersion::parse(&set.value);
@@ -353,6 +358,7 @@ impl ScriptPlanner<'_> {
             None => {
                 self.settings = fresh;
                 self.compilation = Compilation::configured(&self.options.config);
+                self.tuning = tuning::configured(&self.options.config);
                 self.version_setting = version::configured(&self.options.config);
                 self.session.set_zone(self.settings.zone);
             }
@@ -454,6 +460,7 @@ impl ScriptPlanner<'_> {
                 Ok(JobPlan {
                     graph: done.graph,
                     settings: self.settings,
+                    tuning: self.tuning,
                     views: done.views,
                     results: done.results,
                     texts: self.texts,

@@ -1,5 +1,6 @@
 //! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and generates the watermark.
 
+mod core_waker;
 mod pace;
 mod reader_thread;
 mod saved;
@@ -13,6 +14,7 @@ use arrow::compute::{filter_record_batch, max};
 use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
 use serde_json::Value;
 
+use self::core_waker::CoreWaker;
 pub use self::pace::Pace;
 use self::pace::Steps;
 use self::reader_thread::{IDLE_PAUSE, IoMessage, IoReader, IoTaken, PollOptions, Reports};
@@ -119,6 +121,10 @@ pub struct SourceStage {
     closed: bool,
     /// Counts the first answer of a reader on the core.
     unanswered: Option<Arc<Control>>,
+    /// Set if a reader on the core needn't be polled while it is idle.
+    waker: Option<CoreWaker>,
+    /// How many reports of event time a reader on the core has made.
+    time_reports: u64,
     retry_us: i64,
     not_before_us: i64,
     events: Vec<SourceEvent>,
@@ -182,6 +188,7 @@ impl SourceStage {
         }
         let keeps_watermarks = position.is_some() && spec.watermark.is_some();
         let keeps_time = spec.source.ring() == Ring::Core && reader.epoch_end_us().is_some();
+        let waker = if spec.source.ring() == Ring::Core { CoreWaker::offer(&mut *reader, control, init.core) } else { None };
         let input = match spec.source.ring() {
             Ring::Core => Input::Core(reader),
             Ring::Io => {
@@ -238,6 +245,8 @@ impl SourceStage {
             awaits_position: resume != Resume::Never && spec.source.follows_checkpoints(),
             closed: false,
             unanswered: (spec.source.ring() == Ring::Core).then(|| control.clone()),
+            waker,
+            time_reports: 0,
             retry_us: 0,
             not_before_us: i64::MIN,
             events: Vec::new(),
@@ -325,10 +334,10 @@ impl SourceStage {
         }
     }
 
-    /// How many reports of event time were taken from a reader's thread.
+    /// How many reports of event time were taken from the reader.
     pub fn time_reports(&self) -> u64 {
         match &self.input {
-            Input::Core(_) => 0,
+            Input::Core(_) => self.time_reports,
             Input::Io(io) => io.time_reports,
         }
     }
@@ -373,8 +382,12 @@ impl SourceStage {
         self.held_back = true;
         // A retry time in the past would keep the core from sleeping.
         self.not_before_us = i64::MIN;
+        // Rows that arrive meanwhile don't count for `has_news`.
         if let Input::Io(io) = &mut self.input {
-            io.was_empty = false; // rows that arrive meanwhile don't count for `has_news`
+            io.was_empty = false;
+        }
+        if let Some(waker) = &mut self.waker {
+            waker.is_waiting = false;
         }
     }
 
@@ -383,10 +396,10 @@ impl SourceStage {
         (self.ending.is_none() && self.not_before_us > i64::MIN).then_some(self.not_before_us)
     }
 
-    /// Whether the reader's thread has delivered anything since the last empty poll.
+    /// Whether the reader has got input since the last empty poll.
     pub fn has_news(&self) -> bool {
         match &self.input {
-            Input::Core(_) => false,
+            Input::Core(_) => self.ending.is_none() && self.waker.as_ref().is_some_and(CoreWaker::has_news),
             Input::Io(io) => self.ending.is_none() && io.was_empty && !io.ring.is_empty(),
         }
     }
@@ -489,8 +502,13 @@ impl SourceStage {
     fn read_events(&mut self, now_us: i64, rows_max: usize, events: &mut Vec<SourceEvent>) -> Result<Polled> {
         match &mut self.input {
             Input::Core(reader) => {
+                if self.waker.as_mut().is_some_and(|waker| !waker.take()) {
+                    self.starved = true;
+                    return Ok(Polled::Nothing);
+                }
                 let polled = reader.poll(rows_max, events)?;
                 self.reports.collect(&mut **reader, events, self.keeps_watermarks);
+                self.time_reports += self.reports.times.len() as u64;
                 self.awaits_position = false;
                 if let Some(control) = self.unanswered.take() {
                     control.has_opened();
@@ -503,9 +521,12 @@ impl SourceStage {
                     SourcePoll::More => self.retry_us = 0,
                     SourcePoll::Idle => {
                         self.starved = true;
-                        self.retry_us =
-                            if events.is_empty() { (self.retry_us * 2).clamp(RETRY_US.0, RETRY_US.1) } else { RETRY_US.0 };
-                        self.not_before_us = now_us.saturating_add(self.retry_us);
+                        if let Some(waker) = &mut self.waker {
+                            waker.is_waiting = true;
+                        } else {
+                            self.retry_us = (if events.is_empty() { self.retry_us * 2 } else { 0 }).clamp(RETRY_US.0, RETRY_US.1);
+                            self.not_before_us = now_us.saturating_add(self.retry_us);
+                        }
                         if events.is_empty() {
                             return Ok(Polled::Nothing);
                         }
@@ -580,6 +601,16 @@ impl SourceStage {
     /// Whether the current epoch must end: immediately once reading or a step has ended, otherwise on schedule.
     pub fn is_due(&self, now_us: i64) -> bool {
         !self.closed && (self.ending.is_some() || self.ends_early || self.reported_end_us.is_some() || now_us >= self.due_us())
+    }
+
+    /// Whether it may end an [early epoch](crate::cores::early_epochs) now.
+    pub fn can_end_early(&self) -> bool {
+        !self.closed && !self.awaits_position
+    }
+
+    /// Whether the reader ends epochs instead of the schedule.
+    pub fn keeps_time(&self) -> bool {
+        self.keeps_time
     }
 
     /// When the schedule ends the current epoch, µs since 1970; never if the reader ends epochs.
