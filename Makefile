@@ -17,7 +17,7 @@ EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust test-postgres-versions check-arm64 test-package e2e e2e-core
 .PHONY: deploy release lint-workflows test-release test-deploy
-.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-end-to-end bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -167,6 +167,15 @@ bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka b
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes 90 minutes (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/end-to-end $(TIDERACE) $(BENCH)
+
+bench-latency: services ## Measure latency in process and from Kafka to Kafka (BENCH="filter --mode spinning" selects cases in process)
+	cargo bench --locked --bench latency -- $(BENCH)
+	$(if $(BENCH),,cargo build --release --locked --bin tiderace)
+	$(if $(BENCH),,engine/connectors/kafka/bench-latency $(TIDERACE))
+
+bench-expressions: setup ## Compare compiled expressions with the vector kernels
+	cargo build --release --locked --bin tiderace
+	worker/benches/expressions $(TIDERACE)
 
 JOBS ?= 1000
 bench-operator: ## Measure the operator with 1000 jobs, a real API server and simulated pods (JOBS=100)

@@ -153,7 +153,7 @@ fn run_one(args: &[String]) {
     if rows == "full" {
         options = options.setting("source.project", "false");
     }
-    measure::run(&sql, &options, cores, &format!("nexmark_{query}"));
+    measure::run(options.plan(&sql), cores, &format!("nexmark_{query}"));
 }
 
 /// The query's script, with its sink configured to compute a digest.

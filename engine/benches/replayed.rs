@@ -6,23 +6,30 @@
 //! clock starts, and their memory is not counted in the peak. For joins, ranks and sessions ids move on as times do, or a join's result would
 //! grow with the square of the loops. A query that is refused is reported, and the others go on.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM] [--scaling]`
+//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM] [--scaling [--seconds N]]`
+//!
+//! `--scaling` compares one job on all cores with as many independent jobs on one core each. There the source moves the events as
+//! it reads them, for as many loops as take `--seconds` (5).
 //!
 //! `PROGRAM QUERY` is run before each query and prints another engine's million events a CPU second, as `benches/flink/rate` does.
 
+#[path = "measure/looping.rs"]
+mod looping;
 mod measure;
 
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
-use arrow::datatypes::Int64Type;
+use looping::{Looping, moved};
 use measure::{Figures, Missing};
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
 use tiderace_engine::plan::Planner;
+use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 #[global_allocator]
@@ -48,10 +55,11 @@ fn main() {
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
     let loops_of = |query: &str| loops.unwrap_or(if query == "q10" { 100 } else { 500 });
     if args.iter().any(|a| a == "--scaling") {
-        println!("query   M ev/s speedup  median  idle %");
+        println!("query   M ev/s  independent   share  seconds  busy % of each core");
+        let seconds = value("--seconds").and_then(|v| v.parse().ok()).unwrap_or(5.0);
         let cores = cores.into_iter().max().unwrap_or(2);
         for query in measure::queries(&args) {
-            if print_scaling(&query, loops_of(&query), cores, rounds).is_err_and(|missing| missing.report(&query)) {
+            if print_scaling(&query, seconds, cores, rounds).is_err_and(|missing| missing.report(&query)) {
                 std::process::exit(1);
             }
         }
@@ -98,23 +106,31 @@ fn main() {
     }
 }
 
-/// Prints the speedup of `cores` over one core: between the best runs, and the median over pairs of consecutive runs.
-fn print_scaling(query: &str, loops: usize, cores: usize, rounds: usize) -> Result<(), Missing> {
-    let run = |cores: usize| measure::child(&[query, &loops.to_string(), &cores.to_string(), "plain"]);
-    let (mut speedups, mut best_of_one, mut best, mut idle_percent) = (Vec::new(), f64::MAX, f64::MAX, 0.0);
+/// Prints the rate of one job on `cores` as a share of what that many independent jobs reach: the median over pairs of runs.
+fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Result<(), Missing> {
+    let run = |loops: f64, cores: usize| measure::child(&[query, &(loops as usize).to_string(), &cores.to_string(), "looping"]);
+    let trial_loops = if query == "q10" { 50.0 } else { 250.0 };
+    let loops = (trial_loops * seconds / run(trial_loops, 1)?.seconds).ceil();
+    let rate = |run: &Figures| loops * LOOP_EVENTS as f64 / run.seconds / 1e6;
+    let mut pairs = Vec::new();
     // The runs alternate, so that a change in the machine's speed affects both.
     for _ in 0..rounds.max(1) {
-        let (one, many) = (run(1)?, run(cores)?);
-        speedups.push(one.seconds / many.seconds);
-        best_of_one = best_of_one.min(one.seconds);
-        if many.seconds < best {
-            best = many.seconds;
-            idle_percent = many.idle_ms.iter().sum::<u128>() as f64 / 10.0 / best / cores as f64;
-        }
+        let independent: f64 = thread::scope(|scope| {
+            let jobs: Vec<_> = (0..cores).map(|_| scope.spawn(|| run(loops, 1))).collect();
+            jobs.into_iter().map(|job| job.join().expect("no panic").map(|run| rate(&run))).sum::<Result<_, _>>()
+        })?;
+        let joint = run(loops, cores)?;
+        pairs.push((rate(&joint) * cores as f64 / independent, independent, joint));
     }
-    speedups.sort_by(f64::total_cmp);
-    let (rate, median) = ((loops * LOOP_EVENTS) as f64 / best / 1e6, speedups[(speedups.len() - 1) / 2]);
-    println!("{query:<6} {rate:>7.2} {:>7.2} {median:>7.2} {idle_percent:>7.0}", best_of_one / best);
+    pairs.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let (share, independent, joint) = &pairs[(pairs.len() - 1) / 2];
+    let busy: Vec<String> = joint.idle_ms.iter().map(|ms| format!("{:.0}", 100.0 - *ms as f64 / 10.0 / joint.seconds)).collect();
+    println!(
+        "{query:<6} {:>7.2} {independent:>12.2} {share:>7.2} {:>8.1}  {}",
+        share * independent,
+        joint.seconds,
+        busy.join(" ")
+    );
     Ok(())
 }
 
@@ -131,16 +147,19 @@ fn peer_rate(program: &str, query: &str) -> Option<f64> {
 
 /// One query in this process.
 fn run_one(args: &[String]) {
-    let [query, loops, cores, sink] = args else { panic!("--one QUERY LOOPS CORES plain|digest") };
+    let [query, loops, cores, sink] = args else { panic!("--one QUERY LOOPS CORES plain|digest|looping") };
     let loops: i64 = loops.parse().expect("a number of loops");
     let cores: usize = cores.parse().expect("a number of cores");
     let (head, sql) = section(query);
     let [_, tables, moving] = head[..] else { panic!("--- QUERY TABLES COLUMNS") };
     let tables = section(tables).1;
     let recorded = recorded(tables);
+    let moving: Vec<String> = moving.split(',').map(str::to_owned).collect();
+    let is_looping = sink == "looping";
     let mut splits = vec![Vec::new(); cores];
-    for round in 0..loops {
-        splits[round as usize % cores].extend(recorded.iter().map(|batch| moved(batch, moving, round * LOOP_STEP)));
+    for round in 0..if is_looping { cores as i64 } else { loops } {
+        let by = if is_looping { 0 } else { round * LOOP_STEP };
+        splits[round as usize % cores].extend(recorded.iter().map(|batch| DeltaBatch::append(moved(batch, &moving, by))));
     }
     let input = MemoryInput::with_splits(recorded[0].schema(), splits).expect("batches of one schema");
     let _registration = input.register("events").expect("a free name");
@@ -151,7 +170,15 @@ fn run_one(args: &[String]) {
         ("folder".to_owned(), folder.path().display().to_string()),
     ];
     let options = Planner::new().cores(cores).variables(variables.into());
-    measure::run(&format!("{tables}\n{sql}"), &options, cores, "sink");
+    let mut plan = options.plan(&format!("{tables}\n{sql}"));
+    for node in
+        plan.iter_mut().flat_map(|plan| &mut plan.graph.nodes).filter(|node| is_looping && node.name.starts_with("events"))
+    {
+        if let Role::Source(spec) = &mut node.role {
+            spec.source = Arc::new(Looping { source: spec.source.clone(), loops, moving: moving.clone(), step: LOOP_STEP });
+        }
+    }
+    measure::run(plan, cores, "sink");
 }
 
 /// The words of a section's first line, and its text.
@@ -180,14 +207,4 @@ fn recorded(tables: &str) -> Vec<RecordBatch> {
     let all = concat_batches(&batches[0].schema(), &batches).expect("batches of one schema");
     assert_eq!(all.num_rows(), LOOP_EVENTS);
     (0..all.num_rows()).step_by(BATCH_ROWS).map(|from| all.slice(from, BATCH_ROWS.min(all.num_rows() - from))).collect()
-}
-
-/// The same events with `by` added to the columns `moving`.
-fn moved(batch: &RecordBatch, moving: &str, by: i64) -> DeltaBatch {
-    let mut columns = batch.columns().to_vec();
-    for name in moving.split(',') {
-        let at = batch.schema().index_of(name).expect("a column of the table");
-        columns[at] = Arc::new(columns[at].as_primitive::<Int64Type>().unary::<_, Int64Type>(|value| value + by)) as ArrayRef;
-    }
-    DeltaBatch::append(RecordBatch::try_new(batch.schema(), columns).expect("the same columns"))
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tiderace_engine::connect::blackhole;
-use tiderace_engine::plan::Planner;
+use tiderace_engine::error::Diagnostics;
+use tiderace_engine::plan::JobPlan;
+use tiderace_engine::runtime::graph::Graph;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 /// The bound on state: joins keep every bid.
@@ -73,12 +75,12 @@ pub fn folder() -> TempDir {
 }
 
 /// Runs a job that writes to the table `sink`, and prints how it went.
-pub fn run(sql: &str, options: &Planner, cores: usize, sink: &str) {
-    println!("{}", serde_json::to_string(&measured(sql, options, cores, sink)).expect("numbers and texts"));
+pub fn run(plan: Result<JobPlan, Diagnostics>, cores: usize, sink: &str) {
+    let graph = plan.map(|plan| plan.graph).map_err(|errors| Missing::Refused(errors.to_string()));
+    println!("{}", serde_json::to_string(&graph.and_then(|graph| measured(graph, cores, sink))).expect("numbers and texts"));
 }
 
-fn measured(sql: &str, options: &Planner, cores: usize, sink: &str) -> Result<Figures, Missing> {
-    let graph = options.plan(sql).map_err(|errors| Missing::Refused(errors.to_string()))?.graph;
+fn measured(graph: Graph, cores: usize, sink: &str) -> Result<Figures, Missing> {
     let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
     let job = Job::start(graph, JobOptions { cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
     let mut state_bytes = 0;
