@@ -10,13 +10,13 @@ use std::time::Duration;
 use tiderace_protocol::{Command, Ending};
 
 use crate::cluster::Seat;
+use crate::cores::affinity::{Cpu, prefer_node};
 use crate::cores::{Core, CorePlan, LoadedCore};
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Links;
 use crate::ids::CoreId;
 use crate::job::control::{Control, at_node, panicked, panicked_over_rows};
 use crate::job::gate::Gate;
-use crate::job::options::JobOptions;
 
 /// Stack size of a core's thread; large because expression trees are evaluated recursively. Only touched pages take memory.
 const STACK_BYTES: usize = 64 << 20;
@@ -31,13 +31,7 @@ pub(crate) struct CoreThread {
     /// The number of core threads that haven't ended.
     pub running: Arc<AtomicUsize>,
     /// The CPU to pin it to.
-    pub cpu: Option<usize>,
-}
-
-/// A CPU for each core; empty unless the process has exactly that many. With more, other processes would pick the same ones.
-pub(crate) fn cpus_for(options: &JobOptions) -> Vec<usize> {
-    let allowed = core_affinity::get_core_ids().filter(|cpus| options.pin && cpus.len() == options.cores);
-    allowed.unwrap_or_default().iter().map(|cpu| cpu.id).collect()
+    pub cpu: Option<Cpu>,
 }
 
 impl CoreThread {
@@ -82,6 +76,10 @@ impl CoreThread {
     /// Loads the core's state and opens its nodes; `None` if the job is aborted meanwhile.
     fn open(&self, plan: &CorePlan, links: Links) -> Result<Option<Core>> {
         let (id, control, gate) = (links.core(), &self.control, &self.gate);
+        // A page stays on the node where it was first touched, so this comes before loading. I/O threads inherit the node.
+        if let Some(node) = self.cpu.and_then(|cpu| cpu.node) {
+            prefer_node(node);
+        }
         let loaded = LoadedCore::load(plan, id)?;
         gate.loaded.fetch_add(1, Ordering::AcqRel);
         control.wake_all();
@@ -89,9 +87,9 @@ impl CoreThread {
         let mut core = Core::open(plan, loaded, links)?;
         // Pin only after starting the I/O threads, which would otherwise inherit the affinity and compete for this CPU.
         if let Some(cpu) = self.cpu
-            && core_affinity::set_for_current(core_affinity::CoreId { id: cpu })
+            && core_affinity::set_for_current(core_affinity::CoreId { id: cpu.id })
         {
-            core.pinned(cpu);
+            core.pinned(cpu.id);
         }
         let digests = || match core.input_digests() {
             Ok(Poll::Pending) => None,

@@ -29,7 +29,7 @@ pub struct JobOptions {
     /// The length of an epoch, ms: 2–10 in latency mode, 100 by default.
     pub interval_ms: u64,
     /// Whether each core stays on one CPU. Without effect unless the process may use exactly as many CPUs as it has cores: other
-    /// CPUs may be shared with processes that would choose the same ones.
+    /// CPUs may be shared with processes that would choose the same ones. The setting `engine.pin` lifts this condition.
     pub pin: bool,
     /// The number of vnodes: how finely keys can be spread over cores, for the job's whole life. 1 to 65,536.
     pub max_parallelism: u32,
