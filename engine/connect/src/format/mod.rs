@@ -16,6 +16,7 @@ pub(crate) mod debezium;
 pub mod encoding;
 pub(crate) mod json;
 pub(crate) mod lines;
+mod marks;
 mod misfit;
 pub(crate) mod names;
 mod parquet;

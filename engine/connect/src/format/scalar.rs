@@ -99,6 +99,9 @@ impl Number {
 
 /// A whole number. `1e3` and `2.0` are whole, `1.5` is a [`Misfit::Type`].
 pub fn parse_integer(text: &str) -> Result<i128, Misfit> {
+    if let Ok(plain) = text.parse::<i64>() {
+        return Ok(plain.into());
+    }
     let number = Number::parse(text.as_bytes()).ok_or(Misfit::Type)?;
     number.scaled(0, false)?.ok_or(Misfit::Type)
 }

@@ -3,7 +3,7 @@
 use super::CsvOptions;
 
 /// A cell of the record that is being read: offsets into the buffer, quotes left out.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
     pub start: usize,
     pub end: usize,

@@ -7,6 +7,7 @@ pub(crate) mod cut;
 mod encode;
 pub(crate) mod header;
 mod options;
+mod vector;
 
 use std::collections::HashSet;
 
@@ -22,6 +23,7 @@ use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use cut::{Cell, Cut, Marks};
 use header::{DELIMITERS, HeaderNames};
+use vector::{Index, Indexer};
 
 pub use encode::CsvEncoder;
 pub use options::{CsvOptions, CsvReading, OPTIONS, REPEATED_HEADER, SKIP_LINES};
@@ -41,6 +43,8 @@ pub struct CsvDecoder {
     needed: Vec<Option<usize>>,
     /// For each cell of a record of the current file: the column of `fields` that it fills.
     targets: Vec<Option<usize>>,
+    /// How many of a record's first cells are kept; the others are only counted.
+    cells_needed: usize,
     /// The column of `fields` that takes the text of the record.
     record_text: Option<usize>,
     /// The column of the table that the first cell of a record fills.
@@ -60,7 +64,11 @@ pub struct CsvDecoder {
     header_line: Vec<u8>,
     marks: Marks,
     buffer: Vec<u8>,
+    /// `None` while an index borrows it, and in tests of the scalar path.
+    indexer: Option<Box<Indexer>>,
     cells: Vec<Cell>,
+    /// The number of the record's last cells that are missing from `cells`.
+    skipped: usize,
     scratch: String,
     origin: String,
     line: u64,
@@ -97,6 +105,7 @@ impl CsvDecoder {
             record_bytes_max,
             fields: FieldSet::new(schema)?,
             targets: Vec::new(),
+            cells_needed: 0,
             first: None,
             probe: None,
             is_spaced: false,
@@ -105,7 +114,9 @@ impl CsvDecoder {
             bad_header: None,
             header_line: Vec::new(),
             buffer: Vec::new(),
+            indexer: Some(Box::default()),
             cells: Vec::new(),
+            skipped: 0,
             scratch: String::new(),
             origin: String::new(),
             line: 1,
@@ -150,6 +161,8 @@ impl CsvDecoder {
         }
         self.first = columns.first().copied().flatten().map(|column| FieldRef::clone(&self.declared.fields()[column]));
         self.targets = columns.iter().map(|column| column.and_then(|column| self.needed[column])).collect();
+        // Two cells tell a record from a blank line.
+        self.cells_needed = self.targets.iter().rposition(Option::is_some).map_or(0, |last| last + 1).max(2);
         let is_needed = self.targets.first().copied().flatten().is_some();
         self.probe =
             self.first.as_ref().filter(|field| !is_needed && !is_string(field)).and_then(|field| Column::new(field).ok());
@@ -193,6 +206,8 @@ impl CsvDecoder {
                 }
             }
         }
+        let mut indexer = self.indexer.take();
+        let index = self.index(&mut indexer, &buffer);
         while at < buffer.len() || (is_last && self.is_skipping) {
             if self.is_skipping {
                 let newline = memchr::memchr(b'\n', &buffer[at..]);
@@ -211,19 +226,20 @@ impl CsvDecoder {
                 at = newline.map_or(buffer.len(), |i| at + i + 1);
                 continue;
             }
-            let first_line = memchr::memchr(b'\n', &buffer[at..]).map(|i| at + i);
+            let first_line = || memchr::memchr(b'\n', &buffer[at..]).map(|i| at + i);
             if self.reading.allows_comments && buffer[at] == b'#' {
-                let Some(end) = first_line.or(is_last.then_some(buffer.len())) else { break };
+                let Some(end) = first_line().or(is_last.then_some(buffer.len())) else { break };
                 self.line += 1;
                 at = (end + 1).min(buffer.len());
                 continue;
             }
-            match self.marks.cut(&buffer, at, is_last, &mut self.cells) {
+            let (cut, newlines) = self.cut(&index, at, is_last);
+            match cut {
                 Cut::Record { next } => {
                     let record = trim_end(&buffer[at..next]);
-                    let newlines = memchr::memchr_iter(b'\n', record).count() as u64;
+                    let newlines = newlines.unwrap_or_else(|| memchr::memchr_iter(b'\n', record).count() as u64);
                     if record.len() > self.record_bytes_max {
-                        at = self.reject_line(&buffer, at, first_line.unwrap_or(buffer.len()));
+                        at = self.reject_line(&buffer, at, first_line().unwrap_or(buffer.len()));
                         continue;
                     } else if self.is_bare(record) && self.bare.len() < BARE_ROWS_MAX {
                         self.bare.push(self.line);
@@ -231,9 +247,9 @@ impl CsvDecoder {
                         if !self.bare.is_empty() {
                             self.take_bare();
                         }
-                        let is_fine = self.record(&buffer, record, newlines > 0);
+                        let is_fine = self.record(&index, at, record, newlines > 0);
                         if !is_fine {
-                            at = first_line.map_or(buffer.len(), |i| i + 1);
+                            at = first_line().map_or(buffer.len(), |i| i + 1);
                             self.line += 1;
                             continue;
                         }
@@ -243,7 +259,7 @@ impl CsvDecoder {
                 }
                 Cut::Open if !is_last && buffer.len() - at <= self.record_bytes_max + 2 => break,
                 Cut::Open | Cut::Malformed => {
-                    let Some(end) = first_line.or(is_last.then_some(buffer.len())) else {
+                    let Some(end) = first_line().or(is_last.then_some(buffer.len())) else {
                         if buffer.len() - at <= self.record_bytes_max + 2 {
                             break;
                         }
@@ -257,7 +273,34 @@ impl CsvDecoder {
         }
         let mut rest = buffer;
         rest.drain(..at.min(rest.len()));
-        self.buffer = rest;
+        (self.buffer, self.indexer) = (rest, indexer);
+    }
+
+    fn index<'a>(&self, indexer: &'a mut Option<Box<Indexer>>, buffer: &'a [u8]) -> Index<'a> {
+        indexer.as_mut().map_or(Index::unmarked(buffer, self.marks), |indexer| indexer.index(buffer, self.marks))
+    }
+
+    /// Splits the record at `at` into `cells`. Also returns the number of line feeds inside it, if they were counted.
+    #[inline]
+    fn cut(&mut self, index: &Index<'_>, at: usize, is_last: bool) -> (Cut, Option<u64>) {
+        let Some(found) = index.cut(at, is_last, self.cells_needed, &mut self.cells) else {
+            self.skipped = 0;
+            return (self.marks.cut(index.buffer, at, is_last, &mut self.cells), None);
+        };
+        self.skipped = found.skipped;
+        (Cut::Record { next: found.next }, Some(found.newlines))
+    }
+
+    /// Adds the skipped cells of the record at `at`, for the checks that look at all.
+    fn complete_cells(&mut self, index: &Index<'_>, at: usize) {
+        if std::mem::take(&mut self.skipped) > 0 {
+            index.cut(at, true, usize::MAX, &mut self.cells);
+        }
+    }
+
+    fn has_blank_cell(&mut self, index: &Index<'_>, at: usize) -> bool {
+        self.complete_cells(index, at);
+        self.cells.iter().any(|cell| cell.is_blank(index.buffer))
     }
 
     /// Whether a line is blank rather than a record. A lone cell of blanks may be a value where the table has one column.
@@ -272,15 +315,15 @@ impl CsvDecoder {
 
     /// Emits the buffered delimiter-only rows, since a record follows them.
     fn take_bare(&mut self) {
-        let (cells, line) = (std::mem::take(&mut self.cells), self.line);
+        let (cells, skipped, line) = (std::mem::take(&mut self.cells), std::mem::take(&mut self.skipped), self.line);
         let record = vec![self.marks.delimiter; self.targets.len().saturating_sub(1)];
         for bare in std::mem::take(&mut self.bare) {
             self.line = bare;
             self.cells.clear();
             self.cells.resize(record.len() + 1, Cell { start: 0, end: 0, is_quoted: false, has_doubled: false });
-            self.record(&record, &record, false);
+            self.record(&Index::unmarked(&record, self.marks), 0, &record, false);
         }
-        (self.cells, self.line) = (cells, line);
+        (self.cells, self.skipped, self.line) = (cells, skipped, line);
     }
 
     /// Rejects the line from `at` to `end`; returns the start of the next line.
@@ -309,8 +352,8 @@ impl CsvDecoder {
         self.rejected.push(rejected(Flaw { code, message }, &self.origin, self.line, record));
     }
 
-    /// Decodes a record already split into cells; false if it is malformed and only its first line is rejected.
-    fn record(&mut self, buffer: &[u8], record: &[u8], has_newlines: bool) -> bool {
+    /// Decodes the record at `at`, already split into cells; false if it is malformed and only its first line is rejected.
+    fn record(&mut self, index: &Index<'_>, at: usize, record: &[u8], has_newlines: bool) -> bool {
         if std::mem::take(&mut self.skips_next) {
             self.header_line = header::bare_line(record).to_vec();
             return true;
@@ -325,7 +368,7 @@ impl CsvDecoder {
         }
         let rows = self.fields.rows();
         let answer = match std::str::from_utf8(record) {
-            Ok(text) => self.row(buffer, text, has_newlines),
+            Ok(text) => self.row(index, at, text, has_newlines),
             Err(_) => flaw(Code::BadUtf8, if self.is_file { not_utf8(record) } else { record_not_utf8(record) }),
         };
         let Err(mut bad) = answer else {
@@ -336,7 +379,7 @@ impl CsvDecoder {
         self.fields.kill_from(rows);
         self.weights.resize(self.fields.rows(), 0);
         self.lines.resize(self.fields.rows(), 0);
-        if self.is_file && bad.code == Code::FieldType && self.cells.iter().any(|cell| cell.is_blank(buffer)) {
+        if self.is_file && bad.code == Code::FieldType && self.has_blank_cell(index, at) {
             bad.message.push_str("; if the line is a title or a total, remove it from the file");
         }
         let is_misread = has_newlines && matches!(bad.code, Code::MissingField | Code::ExtraField);
@@ -348,16 +391,22 @@ impl CsvDecoder {
         !is_misread
     }
 
-    fn row(&mut self, buffer: &[u8], record: &str, has_newlines: bool) -> Decode<()> {
-        match self.cells.len().cmp(&self.targets.len()) {
-            std::cmp::Ordering::Greater => self.check_extra(buffer)?,
-            std::cmp::Ordering::Less => self.check_missing(buffer, record, has_newlines)?,
+    fn row(&mut self, index: &Index<'_>, at: usize, record: &str, has_newlines: bool) -> Decode<()> {
+        match (self.cells.len() + self.skipped).cmp(&self.targets.len()) {
+            std::cmp::Ordering::Greater if self.reading.ignores_extra => {}
+            std::cmp::Ordering::Greater => {
+                self.complete_cells(index, at);
+                self.check_extra(index.buffer)?;
+            }
+            std::cmp::Ordering::Less => self.check_missing(index.buffer, record, has_newlines)?,
             std::cmp::Ordering::Equal => {}
         }
-        self.check_total(buffer)?;
+        self.check_total(index, at)?;
         for (cell, column) in self.cells.iter().zip(&self.targets) {
             let Some(column) = column.map(|index| &mut self.fields.columns[index]) else { continue };
-            let Ok(text) = std::str::from_utf8(&buffer[cell.start..cell.end]) else {
+            // The record is valid, so only a delimiter or quote that isn't ASCII can split a character.
+            let in_record = record.get(cell.start - at..cell.end - at);
+            let Some(text) = in_record.or_else(|| std::str::from_utf8(&index.buffer[cell.start..cell.end]).ok()) else {
                 return flaw(Code::BadUtf8, "a cell is not UTF-8");
             };
             let text = if self.is_spaced && !cell.is_quoted { text.trim_start_matches(' ') } else { text };
@@ -393,7 +442,7 @@ impl CsvDecoder {
 
     /// `3 cells for 2 columns`
     fn counts(&self) -> String {
-        let (found, wanted) = (self.cells.len(), self.targets.len());
+        let (found, wanted) = (self.cells.len() + self.skipped, self.targets.len());
         let plural = |n: usize| if n == 1 { "" } else { "s" };
         format!("the record has {found} cell{} for {wanted} column{}", plural(found), plural(wanted))
     }
@@ -401,7 +450,7 @@ impl CsvDecoder {
     /// Checks cells after the last column.
     fn check_extra(&self, buffer: &[u8]) -> Decode<()> {
         let are_blank = self.cells[self.targets.len()..].iter().all(|cell| cell.is_blank(buffer));
-        if self.reading.ignores_extra || (are_blank && !self.reading.refuses_trailing_comma) {
+        if are_blank && !self.reading.refuses_trailing_comma {
             return Ok(());
         }
         let delimiter = shown(self.marks.delimiter);
@@ -449,13 +498,12 @@ impl CsvDecoder {
     }
 
     /// Rejects a totals line (`Total,,18.5`), even if the query doesn't read the column that reveals it.
-    fn check_total(&mut self, buffer: &[u8]) -> Decode<()> {
-        let (Some(probe), Some(first)) = (&mut self.probe, self.cells.first()) else { return Ok(()) };
+    fn check_total(&mut self, index: &Index<'_>, at: usize) -> Decode<()> {
+        let (Some(_), Some(&first), buffer) = (&self.probe, self.cells.first(), index.buffer) else { return Ok(()) };
         let is_word =
             buffer[first.start..first.end].first().is_some_and(|byte| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b' '));
-        if !is_word || !self.cells.iter().any(|cell| cell.is_blank(buffer)) {
-            return Ok(());
-        }
+        let may_be_total = is_word && self.has_blank_cell(index, at);
+        let Some(probe) = self.probe.as_mut().filter(|_| may_be_total) else { return Ok(()) };
         let text = std::str::from_utf8(&buffer[first.start..first.end]).unwrap_or_default();
         let is_null = self.options.null_literal.as_deref() == Some(text);
         let answer = if is_null { Ok(()) } else { probe.append_text(text.trim(), TextRules::default()) };
@@ -488,12 +536,19 @@ fn trim_end(record: &[u8]) -> &[u8] {
     record.strip_suffix(b"\r").unwrap_or(record)
 }
 
+/// [`str::trim`], which is slow even where there is nothing to remove.
+#[inline]
+fn trim(text: &str) -> &str {
+    let is_graphic = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_graphic);
+    if is_graphic(text.as_bytes().first()) && is_graphic(text.as_bytes().last()) { text } else { text.trim() }
+}
+
 fn append(column: &mut Column, text: &str, is_quoted: bool, options: &CsvOptions, reading: CsvReading) -> Decode<()> {
     let is_string = matches!(column.kind, Kind::Text(_));
-    let text = if !is_string || (reading.trims && !is_quoted) { text.trim() } else { text };
+    let text = if !is_string || (reading.trims && !is_quoted) { trim(text) } else { text };
     let is_null = match (&options.null_literal, is_quoted) {
         (Some(literal), false) if text == literal => true,
-        _ if !text.trim().is_empty() => false,
+        _ if !trim(text).is_empty() => false,
         // Many programs quote every cell, even empty ones.
         _ if is_string => reading.empty_is_null && text.is_empty(),
         _ => !is_quoted || !matches!(column.kind, Kind::Bytes(_)),
@@ -576,13 +631,14 @@ impl super::records::RecordDecoder for CsvDecoder {
                 record,
             );
         }
-        if !record.is_empty()
-            && matches!(self.marks.cut(record, 0, true, &mut self.cells), Cut::Record { next } if next >= record.len())
-        {
-            self.record(record, trim_end(record), false);
+        let mut indexer = self.indexer.take();
+        let index = self.index(&mut indexer, record);
+        if !record.is_empty() && matches!(self.cut(&index, 0, true), (Cut::Record { next }, _) if next >= record.len()) {
+            self.record(&index, 0, trim_end(record), false);
         } else {
             self.reject(Code::BadRecord, "the record is empty, spans several lines, or has an unclosed quote".to_owned(), record);
         }
+        self.indexer = indexer;
     }
 
     fn finish(&mut self) -> Result<Decoded> {

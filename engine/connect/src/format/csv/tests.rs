@@ -321,3 +321,47 @@ fn a_column_that_the_header_lacks_is_reported() {
         assert_eq!(Vec::from_iter(decoder.warned.clone()), missing);
     }
 }
+
+/// Lines of about five cells, most of them well-formed.
+fn untidy_lines() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let cell = prop_oneof![
+        12 => "[0-9]{1,4}".prop_map(String::into_bytes),
+        4 => "|Total| |[aé ]{0,80}|\"([1,\r\n]|\"\"){0,9}\"".prop_map(String::into_bytes),
+        1 => prop::collection::vec(prop::sample::select(&b"1\" ,;#\r\xff"[..]), 0..5),
+    ];
+    let cells = prop_oneof![4 => prop::collection::vec(cell.clone(), 5), 1 => prop::collection::vec(cell, 0..8)];
+    let line = prop_oneof![15 => cells.prop_map(|cells| cells.join(&b',')), 1 => Just(b",,,,".to_vec())];
+    prop::collection::vec((line, "\r?\n").prop_map(|(line, end)| [line, end.into_bytes()].concat()), 0..25)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #[test]
+    fn the_vector_path_gives_the_rows_and_errors_of_the_scalar_path(
+        lines in untidy_lines(),
+        needed in prop::sample::subsequence(vec![0, 1, 2, 3, 4], 0..4),
+        block_bytes in 50..600usize,
+        is_file: bool,
+        fails_on_missing: Option<bool>,
+        [refuses_trailing_comma, ignores_extra, allows_comments] in any::<[bool; 3]>(),
+    ) {
+        let types = [DataType::Int32, DataType::Utf8View, DataType::Int32, DataType::Utf8View, DataType::Utf8View];
+        let fields = types.into_iter().enumerate().map(|(at, data_type)| Field::new(format!("c{at}"), data_type, true));
+        let declared = Arc::new(Schema::new(Vec::from_iter(fields)));
+        let schema = Arc::new(declared.project(&needed).unwrap());
+        let reading = CsvReading { refuses_trailing_comma, fails_on_missing, ignores_extra, allows_comments, ..CsvReading::default() };
+        let [vector, scalar] = [Some(Box::default()), None].map(|indexer| {
+            let mut decoder = CsvDecoder { indexer, ..CsvDecoder::new(&schema, &declared, options(), 200).unwrap().reading(reading) };
+            if is_file {
+                decoder.begin("t.csv");
+                lines.concat().chunks(block_bytes).for_each(|block| decoder.push(block));
+                decoder.end();
+            } else {
+                (0..).zip(&lines).for_each(|(at, line)| crate::format::records::RecordDecoder::push(&mut decoder, at, line));
+            }
+            let decoded = decoder.finish().unwrap();
+            (decoded.rows, decoded.lines, format!("{:?}", decoded.rejected))
+        });
+        prop_assert_eq!(vector, scalar);
+    }
+}

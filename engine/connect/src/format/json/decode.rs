@@ -5,11 +5,11 @@ use arrow::datatypes::SchemaRef;
 use super::JsonOptions;
 use super::lenient::{self, relaxed};
 use super::scan::Scanner;
-use super::specials::Marker;
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use crate::format::IS_RECORD;
 use crate::format::columns::{Column, Decode, FieldSet, Flaw, Kind, TextRules, close_list, flaw};
+use crate::format::marks::Marker;
 use crate::format::names::{NameTable, Place, Target};
 use crate::format::wire::Wire;
 
@@ -160,6 +160,7 @@ impl ValueReader {
     }
 
     /// Reads a short integer or a valid string into a column of that type; otherwise returns false and consumes nothing.
+    /// `try_value` repeats these cases, because calling this from there is slower.
     #[inline(always)]
     fn common_value(&mut self, scanner: &mut Scanner<'_>, column: &mut Column) -> bool {
         let start = scanner.place();

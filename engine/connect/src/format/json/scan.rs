@@ -3,9 +3,10 @@
 //! The whole record is checked against RFC 8259, including unused parts: strings (escapes, surrogates, control characters),
 //! numbers, nesting up to [`DEPTH_MAX`].
 
-use super::specials::{Marker, Marks};
+use super::specials::{self, Specials};
 use crate::error::Code;
 use crate::format::columns::{Decode, flaw};
+use crate::format::marks::{Marker, Marks};
 use crate::format::names::{NameTable, Place, Target};
 
 /// The deepest nesting of arrays and objects.
@@ -44,7 +45,7 @@ impl<'a> Scanner<'a> {
     /// Like `new`, and faster if all of `text` will be read.
     #[inline]
     pub(super) fn marked(text: &'a str, marker: &'a mut Marker) -> Self {
-        Self { marks: marker.mark(text.as_bytes()), ..Self::new(text) }
+        Self { marks: marker.mark(text.as_bytes(), Specials), ..Self::new(text) }
     }
 
     /// How many bytes were read.
@@ -120,7 +121,7 @@ impl<'a> Scanner<'a> {
         'a: 's,
     {
         let start = self.at + 1;
-        let end = self.marks.find(self.bytes, start);
+        let end = specials::find(self.marks, self.bytes, start);
         if self.bytes.get(end) == Some(&b'"') {
             self.at = end + 1;
             return Ok(&self.text[start..end]);
@@ -143,7 +144,7 @@ impl<'a> Scanner<'a> {
                     self.at = end + 1;
                     scratch.push(self.escape()?);
                     start = self.at;
-                    end = self.marks.find(self.bytes, start);
+                    end = specials::find(self.marks, self.bytes, start);
                 }
                 Some(_) => return self.bad("control character in a string"),
                 None => return self.bad("unterminated string"),
@@ -156,7 +157,7 @@ impl<'a> Scanner<'a> {
     fn skip_string(&mut self) -> Decode<()> {
         self.at += 1;
         loop {
-            self.at = self.marks.find(self.bytes, self.at);
+            self.at = specials::find(self.marks, self.bytes, self.at);
             match self.bytes.get(self.at) {
                 Some(b'"') => {
                     self.at += 1;
@@ -367,7 +368,7 @@ impl<'a> Scanner<'a> {
             return self.bad("expected a field name");
         }
         let start = self.at + 1;
-        let end = self.marks.find(self.bytes, start);
+        let end = specials::find(self.marks, self.bytes, start);
         if self.bytes.get(end) == Some(&b'"') {
             self.at = end + 1;
             self.colon()?;
