@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
 use crate::login::{Login, renewal};
-use crate::{internal, lock};
+use crate::{ffi, internal, lock};
 
 /// How long one request may take. Below the time that an aborted job waits for its threads.
 pub const REQUEST: Duration = Duration::from_secs(4);
@@ -28,6 +28,8 @@ pub const RETRY: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same after an abort, when there is nothing to commit and the next run is waiting.
 const ABORTED_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long the event thread sleeps without an event. It bounds its life if it misses the end of its client.
+const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often a wait checks whether the run was aborted.
 pub const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -114,7 +116,15 @@ pub fn create<C: FromClientConfigAndContext<Context> + Send + Sync + 'static>(
     login: &Arc<Login>,
     inner: fn(&C) -> &rdkafka::client::Client<Context>,
 ) -> Result<Arc<C>> {
-    let client: Arc<C> = Arc::new(config.create_with_context(Context::new(login)).map_err(not_created)?);
+    share(config.create_with_context(Context::new(login)).map_err(not_created)?, login, inner)
+}
+
+fn share<C: Send + Sync + 'static>(
+    client: C,
+    login: &Arc<Login>,
+    inner: fn(&C) -> &rdkafka::client::Client<Context>,
+) -> Result<Arc<C>> {
+    let client = Arc::new(client);
     renewal::start(login.clone(), Arc::downgrade(&client), inner)?;
     Ok(client)
 }
@@ -165,6 +175,7 @@ pub struct Client {
 
 /// Waits for the thread, which closes the consumer when nobody else holds it.
 struct Closed {
+    wake: SyncSender<()>,
     done: Mutex<Receiver<()>>,
     run: JobRun,
 }
@@ -173,8 +184,18 @@ impl Drop for Closed {
     fn drop(&mut self) {
         let (since, done) = (Instant::now(), lock(&self.done));
         let timeout = || if self.run.is_aborted() { ABORTED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
-        while since.elapsed() < timeout() && done.recv_timeout(ABORT_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {}
+        // The thread is woken each time, as the renewal of a token may hold the consumer for a moment.
+        let is_closed = || {
+            wake(&self.wake);
+            done.recv_timeout(ABORT_CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout)
+        };
+        while !is_closed() && since.elapsed() < timeout() {}
     }
+}
+
+fn wake(thread: &SyncSender<()>) {
+    // It only fails if the thread has ended or is already being woken.
+    let _ = thread.try_send(());
 }
 
 impl Client {
@@ -189,7 +210,11 @@ impl Client {
     }
 
     fn start(login: &Arc<Login>, run: &JobRun, config: &ClientConfig) -> Result<Arc<Self>> {
-        let consumer = create::<BaseConsumer<Context>>(config, login, |consumer| consumer.client())?;
+        let mut consumer: BaseConsumer<Context> = config.create_with_context(Context::new(login)).map_err(not_created)?;
+        let (waker, woken) = sync_channel(1);
+        let on_event = waker.clone();
+        consumer.set_nonempty_callback(move || wake(&on_event));
+        let consumer = share(consumer, login, |consumer| consumer.client())?;
         let (has_stray, (closing, closed)) = (Arc::new(AtomicBool::new(false)), channel());
         let (own, stray) = (consumer.clone(), has_stray.clone());
         // Callbacks only run during a poll.
@@ -197,15 +222,15 @@ impl Client {
             while Arc::strong_count(&own) > 1 {
                 match own.poll(Duration::ZERO) {
                     Some(Ok(_)) => stray.store(true, Ordering::Relaxed),
-                    Some(Err(_)) => {}
-                    // A blocking poll spins through its last millisecond.
-                    None => std::thread::sleep(Duration::from_millis(10)),
+                    // A poll also returns nothing after an event that it has handled.
+                    None if !ffi::has_events(own.client()) => _ = woken.recv_timeout(EVENTS_WAIT_MAX),
+                    Some(Err(_)) | None => {}
                 }
             }
             drop((own, closing));
         };
         std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?;
-        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { done: Mutex::new(closed), run: run.clone() } }))
+        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { wake: waker, done: Mutex::new(closed), run: run.clone() } }))
     }
 
     pub fn native(&self) -> *mut rdkafka::types::RDKafka {

@@ -369,6 +369,17 @@ unsafe fn listed(event: *mut c::rd_kafka_event_t) -> Result<Vec<String>, RDKafka
     }
 }
 
+/// Whether a client has events that a poll would serve.
+pub fn has_events<C: ClientContext>(client: &rdkafka::client::Client<C>) -> bool {
+    // SAFETY: the client is alive, and the handle is destroyed once. Its length is that of a consumer's queue if it forwards there.
+    unsafe {
+        let queue = c::rd_kafka_queue_get_main(client.native_ptr());
+        let length = c::rd_kafka_queue_length(queue);
+        c::rd_kafka_queue_destroy(queue);
+        length > 0
+    }
+}
+
 /// Has a producer send its queued records without lingering, for as long as this call waits for them.
 pub fn flush<C: ClientContext>(producer: &rdkafka::client::Client<C>, wait: Duration) {
     // SAFETY: the client is alive. A timeout is expected; delivery reports tell the outcome.

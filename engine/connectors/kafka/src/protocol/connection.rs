@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -178,7 +178,7 @@ impl Connection {
                 return Ok(response);
             }
             match deadline.checked_duration_since(Instant::now()) {
-                Some(left) => wait([&*self], left),
+                Some(left) => _ = wait([&*self], None, left),
                 None => return Err(Failure::Network(format!("no response within {timeout:?}"))),
             }
         }
@@ -186,11 +186,18 @@ impl Connection {
 }
 
 /// Waits until one of these connections can make progress. All must have returned `None` from `receive`, as TLS buffers bytes.
-pub fn wait<'a>(connections: impl IntoIterator<Item = &'a Connection>, timeout: Duration) {
+/// Returns true if the wait has ended because `wakeup` is readable.
+pub fn wait<'a>(
+    connections: impl IntoIterator<Item = &'a Connection>,
+    wakeup: Option<BorrowedFd<'a>>,
+    timeout: Duration,
+) -> bool {
     let events = |one: &Connection| if one.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
     let connections = connections.into_iter().inspect(|one| one.set_low_watermark(1));
     let mut sockets = Vec::from_iter(connections.map(|one| PollFd::new(one.stream.socket(), events(one))));
+    sockets.extend(wakeup.map(|wakeup| PollFd::from_borrowed_fd(wakeup, PollFlags::IN)));
     let timeout = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: timeout.subsec_nanos().into() };
     // An interrupted wait is only shorter, and the next read reports a broken socket.
     let _ = rustix::event::poll(&mut sockets, Some(&timeout));
+    wakeup.is_some() && sockets.last().is_some_and(|last| !last.revents().is_empty())
 }

@@ -22,6 +22,8 @@ pub struct BatchScan {
     /// Producers that are inside an aborted transaction.
     aborting: Vec<i64>,
     batch: Header,
+    /// See [`Self::offset`].
+    offset: i64,
     /// How many records of `batch` are unread, and where they are: in `decompressed` if it has a codec.
     unread: (u32, Range<usize>),
     decompressed: Vec<u8>,
@@ -40,14 +42,15 @@ impl BatchScan {
             aborted,
             aborting: Vec::new(),
             batch,
+            offset: from,
             unread: (0, 0..0),
             decompressed: Vec::new(),
         }
     }
 
-    /// The first offset of the batch that is being read.
+    /// The first offset of the batch that is being read. If its header is corrupt, the first offset after the previous one.
     pub fn offset(&self) -> i64 {
-        self.batch.base_offset
+        self.offset
     }
 
     /// Passes records to `take` until it returns false; returns whether all have been read.
@@ -81,9 +84,12 @@ impl BatchScan {
     }
 
     fn next_batch(&mut self, decompressor: &mut Decompressor) -> Result<bool, Unreadable> {
+        if self.next > 0 {
+            self.offset = self.batch.last_offset + 1;
+        }
         let Some(batch) = Header::parse(&self.bytes[self.next..])? else { return Ok(false) };
         let (start, end) = (self.next, self.next + batch.bytes);
-        (self.batch, self.next, self.unread) = (batch, end, (0, 0..0));
+        (self.batch, self.offset, self.next, self.unread) = (batch, batch.base_offset, end, (0, 0..0));
         if self.checks_crcs && !batch.is_intact(&self.bytes[start..end]) {
             return Err(Unreadable::Corrupt);
         }
@@ -195,6 +201,21 @@ mod tests {
         };
         while !scan.read(&mut Decompressor::default(), &mut take)? {}
         Ok(found)
+    }
+
+    #[test]
+    fn a_corrupt_header_is_not_blamed_on_the_previous_batch() {
+        // Their offsets are 2 and 4, and 6.
+        let Log { bytes, .. } = log(vec![(0, Step::Write(vec![None, None])), (0, Step::Write(vec![None]))]);
+        let second = Header::parse(&bytes).unwrap().unwrap().bytes;
+        for (start, offset) in [(0, 2), (second, 5)] {
+            let mut bytes = bytes.clone();
+            // The sign of the length.
+            bytes[start + 8] = 0x80;
+            let mut scan = BatchScan::new(bytes.into(), 2, Vec::new(), true);
+            assert_eq!(scan.read(&mut Decompressor::default(), |_, _| Ok(true)), Err(Unreadable::Corrupt));
+            assert_eq!(scan.offset(), offset);
+        }
     }
 
     proptest! {

@@ -127,6 +127,10 @@ impl Handover {
         self.confirm();
     }
 
+    pub fn has_requests(&self, core: usize) -> bool {
+        !self.requests[core].is_empty()
+    }
+
     /// The offsets that a local reader is asked to promise.
     pub fn take_requests(&mut self, core: usize) -> Ends {
         std::mem::take(&mut self.requests[core])

@@ -19,6 +19,7 @@ mod scan;
 mod shared;
 mod survey;
 mod surveyor;
+mod wakeup;
 
 use std::any::Any;
 use std::fmt;

@@ -19,14 +19,19 @@ use super::offset::{self, PartitionOffset};
 use super::partition::{History, Needs, Partition};
 use super::rows::{RowMaker, RowPlan, Run};
 use super::shared::SharedState;
+use super::wakeup::Wakeup;
 use crate::client::Client;
 use crate::connect::{EventTime, SourceEvent, SourcePoll, SourceReader};
 use crate::error::Result;
-use crate::lock;
 use crate::options::Kind;
+use crate::{internal, lock};
 
-/// How long a poll waits for a record.
+/// How long a poll waits while records or promises depend on the core, which doesn't announce its progress.
 const WAIT: Duration = Duration::from_millis(20);
+/// How long it waits otherwise: the most that a reader may block.
+const IDLE_WAIT: Duration = Duration::from_millis(100);
+/// An empty poll that was shorter isn't reported as idle. The runtime would pause after it, and delay the next record.
+const IDLE_POLL_MIN: Duration = Duration::from_millis(2);
 /// How long a poll audits gaps.
 const AUDIT_TIME: Duration = Duration::from_millis(50);
 /// A partition that is not at its end and has delivered nothing for this long is lagging, and must not be treated as idle.
@@ -52,6 +57,7 @@ pub struct Reader {
     doubted: BTreeSet<u64>,
     /// With the client of its assignment.
     feed: Option<(Box<dyn Feed>, Arc<Client>)>,
+    wakeup: Arc<Wakeup>,
     generation: u64,
     checks: u64,
     /// By [`offset::number`], like the sets.
@@ -94,6 +100,8 @@ impl Reader {
     /// `others`: the job's other Kafka tables.
     pub fn new(shared: Arc<SharedState>, others: Vec<Arc<SharedState>>, rows: &Arc<RowPlan>, core: usize) -> Result<Self> {
         let maker = RowMaker::new(rows)?;
+        let wakeup = Arc::new(Wakeup::new().map_err(internal)?);
+        shared.surveys.add_reader(core, &wakeup);
         let mut reader = Self {
             gate: shared.scan.reads_new_records().then(|| Gate::new(core, shared.clone(), others)),
             needs: match (shared.scan.has_deletes, shared.scan.kind, shared.scan.is_read_as_upserts) {
@@ -118,6 +126,7 @@ impl Reader {
             waited: (Duration::ZERO, Instant::now()),
             unsurveyed_bytes: 0,
             feed: None,
+            wakeup,
             generation: 0,
             checks: 0,
             partitions: BTreeMap::new(),
@@ -148,7 +157,7 @@ impl Reader {
         let Some(client) = assignment.client else { return Ok(()) };
         let is_new = self.feed.take_if(|(_, old)| !Arc::ptr_eq(old, &client)).is_some();
         if self.feed.is_none() {
-            self.feed = Some((feed::open(&self.shared, &client, self.wanted)?, client));
+            self.feed = Some((feed::open(&self.shared, &client, &self.wakeup, self.wanted)?, client));
         }
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
@@ -289,8 +298,13 @@ impl Reader {
         }
     }
 
+    /// Whether it has work that it can finish without new records.
+    fn has_pending(&self) -> bool {
+        !self.touched.is_empty() || !self.unpromised.is_empty() || self.is_holding_watermark
+    }
+
     /// Moves records from the feed to their partitions; returns whether the feed is drained.
-    fn fetch(&mut self, rows_max: usize, may_wait: bool) -> Result<bool> {
+    fn fetch(&mut self, rows_max: usize, wait: Duration) -> Result<bool> {
         let Some((feed, _)) = &mut self.feed else { return Ok(true) };
         let mut intake = Intake {
             partitions: &mut self.partitions,
@@ -302,7 +316,7 @@ impl Reader {
             waited: self.waited.0,
             taken: Taken { items: 0, items_max: rows_max, bytes: 0 },
         };
-        let read = feed.read(&mut intake, if may_wait { WAIT } else { Duration::ZERO })?;
+        let read = feed.read(&mut intake, wait)?;
         self.bytes += intake.taken.bytes as u64;
         match read {
             Read::Full => Ok(false),
@@ -428,6 +442,7 @@ fn is_held(held: &[SplitId], partition: &Partition) -> bool {
 
 impl SourceReader for Reader {
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        let began = Instant::now();
         let is_full = self.unsurveyed_bytes > self.shared.parked_bytes_max / 2;
         let awaits_survey = self.unsurveyed_bytes > 0;
         let timeout = if is_full || awaits_survey && self.was_drained { WAIT } else { Duration::ZERO };
@@ -435,10 +450,16 @@ impl SourceReader for Reader {
         let requests = self.gate.as_mut().map(|gate| gate.wait(timeout)).unwrap_or_default();
         self.sync_assignment()?;
         self.sync_checks();
-        let may_wait = !self.has_delivered && !awaits_survey && requests.is_empty();
+        let may_deliver_more = self.has_delivered && self.has_pending();
+        let may_wait = !may_deliver_more && !awaits_survey && requests.is_empty();
         let promises = self.accept(requests);
         let failure = self.check_gate(out);
-        let is_drained = !is_full && self.doubted.is_empty() && self.fetch(rows_max, may_wait && out.is_empty())?;
+        let wait = match (may_wait && out.is_empty(), self.has_pending() || !self.was_drained) {
+            (false, _) => Duration::ZERO,
+            (true, true) => WAIT,
+            (true, false) => IDLE_WAIT,
+        };
+        let is_drained = !is_full && self.doubted.is_empty() && self.fetch(rows_max, wait)?;
         let failure_of_audit = self.audit()?;
         let is_drained = is_drained && self.doubted.is_empty();
         self.was_drained = is_drained;
@@ -459,7 +480,8 @@ impl SourceReader for Reader {
             self.time_out();
         }
         lock(&self.shared.waits)[self.core] = waits_for;
-        Ok(if is_idle { SourcePoll::Idle } else { SourcePoll::More })
+        let was_cut_short = out.is_empty() && self.feed.is_some() && began.elapsed() < IDLE_POLL_MIN;
+        Ok(if is_idle && !was_cut_short { SourcePoll::Idle } else { SourcePoll::More })
     }
 
     fn hold(&mut self, splits: &[SplitId]) {

@@ -1,10 +1,11 @@
 //! Connects a table's readers with its surveyor's thread and with the other workers.
 
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use super::handover::{Ends, Handover, Promises, Survey};
+use super::wakeup::Wakeup;
 use crate::error::{Code, Diagnostic, Result};
 use crate::lock;
 
@@ -23,6 +24,8 @@ pub enum Outcome {
 #[derive(Default)]
 struct State {
     handover: Handover,
+    /// Each local reader's core and wakeup.
+    readers: Vec<(usize, Weak<Wakeup>)>,
     begun: u64,
     /// Of the latest survey.
     failure: Option<String>,
@@ -51,6 +54,13 @@ impl Surveys {
         change(&mut state);
         state.changes += 1;
         self.changed.notify_all();
+        let asked = state.readers.iter().filter(|(core, _)| state.handover.has_requests(*core));
+        asked.filter_map(|(_, wakeup)| wakeup.upgrade()).for_each(|wakeup| wakeup.wake());
+    }
+
+    /// Wakes a core's reader from now on whenever it is asked for a promise, as other cores' records wait for that.
+    pub fn add_reader(&self, core: usize, wakeup: &Arc<Wakeup>) {
+        lock(&self.state).readers.push((core, Arc::downgrade(wakeup)));
     }
 
     pub fn disable(&self) {
@@ -135,5 +145,24 @@ impl Surveys {
         self.change(|state| {
             state.failure = survey.map(|survey| state.handover.add_survey(survey)).err().map(|error| error.message)
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::os::fd::AsFd;
+
+    use super::*;
+    use crate::protocol::connection;
+
+    #[test]
+    fn a_survey_ends_the_wait_of_the_readers_that_must_promise() {
+        let (surveys, wakeups) = (Surveys::new(2, 0..2), [(); 2].map(|()| Arc::new(Wakeup::new().unwrap())));
+        wakeups.iter().enumerate().for_each(|(core, wakeup)| surveys.add_reader(core, wakeup));
+        let are_woken = || wakeups.each_ref().map(|one| connection::wait([], Some(one.as_fd()), Duration::ZERO) && one.take());
+        surveys.finish(Ok(Survey { sequence: 1, ends: Ends::from([(0, 0), (1, 5)]), topics: Vec::new() }));
+        assert_eq!(are_woken(), [false, true]);
+        assert_eq!(are_woken(), [false, false]);
     }
 }

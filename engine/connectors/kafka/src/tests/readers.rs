@@ -7,6 +7,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::broker::{Broker, SHARED};
 use super::*;
+use crate::connect::SourcePoll;
 use crate::error::Code;
 
 pub const NATIVE: &str = "'scan.reader' = 'native'";
@@ -121,6 +122,23 @@ fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
     assert_eq!(select(&table(&[]), sum, 1), ["30 1435"]);
     let error = refusal(&[NATIVE]);
     assert!(error.message.contains("message format 1"), "{error}");
+}
+
+/// The runtime pauses after an empty idle poll of under 1 ms, which would delay the next record.
+#[test]
+fn a_reader_waits_for_the_next_record_itself() {
+    SHARED.topic("prompt", 1);
+    let mut reading = offsets::Reading::start("prompt", None);
+    for n in 0..3 {
+        SHARED.send_numbers("prompt", 1, n..n + 1);
+        reading.until_rows(1).unwrap();
+        until(|| {
+            let (began, mut events) = (Instant::now(), Vec::new());
+            let is_idle = reading.reader.poll(3, &mut events).unwrap() == SourcePoll::Idle && events.is_empty();
+            assert!(!is_idle || began.elapsed() >= Duration::from_millis(1));
+            is_idle
+        });
+    }
 }
 
 /// Checksum, format, attributes, timestamp, no key, and the value, padded so that all has `size` bytes.

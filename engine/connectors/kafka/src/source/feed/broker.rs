@@ -12,9 +12,7 @@ use super::task::Task;
 use crate::protocol::Failure;
 use crate::protocol::connection::Connection;
 use crate::protocol::dialer::{Address, Dialer, FETCH_VERSION};
-
-/// A connection that wasn't used for this long is replaced: some clouds drop it silently after four minutes.
-const IDLE_MAX: Duration = Duration::from_secs(180);
+use crate::source::wakeup::Wakeup;
 
 /// The number and the offset of each partition in a fetch, by topic id and index.
 pub type Requested = HashMap<(Uuid, i32), (u64, i64)>;
@@ -30,14 +28,16 @@ pub struct Broker {
     pub address: Address,
     state: State,
     backoff: Backoff,
+    /// A connection that wasn't used for this long is replaced.
+    idle_max: Duration,
     throttled_until: Instant,
     /// Why the last connection has failed, until a fetch succeeds.
     pub failure: Option<String>,
 }
 
 impl Broker {
-    pub fn new(address: Address, backoff: Backoff) -> Self {
-        Self { address, state: State::Closed, backoff, throttled_until: Instant::now(), failure: None }
+    pub fn new(address: Address, backoff: Backoff, idle_max: Duration) -> Self {
+        Self { address, state: State::Closed, backoff, idle_max, throttled_until: Instant::now(), failure: None }
     }
 
     /// The connection, while a response is expected.
@@ -49,14 +49,33 @@ impl Broker {
     }
 
     pub fn may_fetch(&self) -> bool {
-        self.fetching().is_none() && Instant::now() >= self.throttled_until
+        self.fetching().is_none() && self.throttled_for().is_none()
+    }
+
+    /// Sends no fetch for the time that a response has asked for.
+    pub fn throttle(&mut self, time_ms: i32) {
+        self.throttled_until = Instant::now() + Duration::from_millis(time_ms.try_into().unwrap_or(0));
+    }
+
+    pub fn throttled_for(&self) -> Option<Duration> {
+        self.throttled_until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
+    }
+
+    /// Why it isn't fetched from.
+    pub fn waits_for(&self) -> Option<String> {
+        let throttling = || format!("broker {} throttles fetches, because a quota is exceeded", self.address);
+        self.failure.clone().or_else(|| self.throttled_for().map(|_| throttling()))
     }
 
     /// Takes the next step towards a fetch: connects, or sends the request.
-    pub fn fetch(&mut self, dialer: &Arc<Dialer>, request: impl FnOnce() -> (FetchRequest, Requested)) -> Result<(), Failure> {
-        let idle_max = || dialer.number("connections.max.idle.ms").filter(|ms| *ms > 0).map_or(IDLE_MAX, Duration::from_millis);
+    pub fn fetch(
+        &mut self,
+        dialer: &Arc<Dialer>,
+        wakeup: &Arc<Wakeup>,
+        request: impl FnOnce() -> (FetchRequest, Requested),
+    ) -> Result<(), Failure> {
         let mut connection = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Ready(connection) if !connection.is_expired() && connection.silent_for() < idle_max() => connection,
+            State::Ready(connection) if !connection.is_expired() && connection.silent_for() < self.idle_max => connection,
             State::Connecting(task) => match task.result() {
                 Some(connection) => connection?,
                 None => {
@@ -67,7 +86,7 @@ impl Broker {
             State::Closed | State::Ready(_) | State::Fetching(..) => {
                 if self.backoff.attempt() {
                     let (dialer, address) = (dialer.clone(), self.address.clone());
-                    self.state = State::Connecting(Task::start(move || dialer.connect(&address)));
+                    self.state = State::Connecting(Task::start(wakeup, move || dialer.connect(&address)));
                 }
                 return Ok(());
             }
@@ -88,8 +107,7 @@ impl Broker {
         };
         let State::Fetching(connection, requested) = std::mem::replace(&mut self.state, State::Closed) else { return Ok(None) };
         let response = response?;
-        let throttle = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0));
-        (self.state, self.throttled_until, self.failure) = (State::Ready(connection), Instant::now() + throttle, None);
+        (self.state, self.failure) = (State::Ready(connection), None);
         Ok(Some((response, requested)))
     }
 }

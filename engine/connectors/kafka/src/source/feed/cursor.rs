@@ -3,6 +3,7 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use rdkafka::error::RDKafkaErrorCode;
+use uuid::Uuid;
 
 use super::chunk::Chunk;
 use crate::protocol::batch::Header;
@@ -25,6 +26,8 @@ enum EpochCheck {
 
 pub struct Cursor {
     pub topic: String,
+    /// That of its split. If the split has none, it is nil until the first lookup.
+    pub topic_id: Uuid,
     pub partition: i32,
     next: i64,
     leader: Option<i32>,
@@ -44,9 +47,10 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub fn new(topic: String, partition: i32, next: i64) -> Self {
+    pub fn new(topic: String, topic_id: Uuid, partition: i32, next: i64) -> Self {
         Self {
             topic,
+            topic_id,
             partition,
             next,
             leader: None,
@@ -163,7 +167,7 @@ mod tests {
 
     /// Has read offsets 0 to 9 of epoch 1, and is offered offset 10 of epoch 2.
     fn after_a_leader_change() -> Cursor {
-        let mut cursor = Cursor::new("t".to_owned(), 0, 0);
+        let mut cursor = Cursor::new("t".to_owned(), Uuid::nil(), 0, 0);
         assert!(cursor.accept(response(0..10, 1), RULES).batches.is_some());
         assert!(cursor.accept(response(10..20, 2), RULES).is_empty());
         assert_eq!(cursor.offset(), 9);
@@ -192,7 +196,7 @@ mod tests {
 
     #[test]
     fn stale_metadata_does_not_bring_back_an_old_leader() {
-        let mut cursor = Cursor::new("t".to_owned(), 0, 0);
+        let mut cursor = Cursor::new("t".to_owned(), Uuid::nil(), 0, 0);
         cursor.set_leader(Some(2), 5);
         cursor.set_leader(Some(1), 4);
         assert_eq!((cursor.leader(), cursor.leader_epoch), (Some(2), 5));

@@ -2,7 +2,8 @@
 //!
 //! One response is decoded at a time. Each broker's next fetch is sent before that, and waits in the socket.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,9 +27,14 @@ use crate::protocol::{Failure, connection};
 use crate::source::fetched::Wanted;
 use crate::source::intake::Intake;
 use crate::source::offset::{self, PartitionOffset};
+use crate::source::wakeup::Wakeup;
 
 /// After this many failed connections before the first fetch, librdkafka is given a try.
 const FIRST_FAILURES_MAX: u32 = 10;
+/// The default of `connections.max.idle.ms`: some clouds drop a connection silently after four minutes.
+const IDLE_MAX: Duration = Duration::from_secs(180);
+/// The longest wait while a connection or a lookup is backing off.
+const RETRY_STEP: Duration = Duration::from_millis(20);
 
 /// librdkafka's settings, with its defaults and its spelling of values.
 struct Settings {
@@ -40,6 +46,7 @@ struct Settings {
     /// How much longer it may be silent.
     timeout: Duration,
     backoff: Backoff,
+    idle_max: Duration,
     lookup_interval: Duration,
 }
 
@@ -63,6 +70,7 @@ impl Settings {
             wait: time("fetch.wait.max.ms")?,
             timeout: time("socket.timeout.ms")?,
             backoff: Backoff::new(time("reconnect.backoff.ms")?, time("reconnect.backoff.max.ms")?),
+            idle_max: time("connections.max.idle.ms").filter(|time| !time.is_zero()).unwrap_or(IDLE_MAX),
             lookup_interval: time("topic.metadata.refresh.interval.ms")?,
         })
     }
@@ -70,12 +78,12 @@ impl Settings {
 
 pub struct Fetcher {
     dialer: Arc<Dialer>,
+    wakeup: Arc<Wakeup>,
     settings: Settings,
     wants_headers: bool,
     /// By [`offset::number`].
     cursors: BTreeMap<u64, Cursor>,
-    /// The id that each topic had at its first lookup; nil before.
-    topics: BTreeMap<String, Uuid>,
+    topics: BTreeSet<String>,
     brokers: BTreeMap<i32, Broker>,
     lookup: Lookup,
     lookup_failure: Option<String>,
@@ -91,19 +99,26 @@ pub struct Fetcher {
 
 impl Fetcher {
     /// `may_give_up`: report brokers that can't be reached or logged in to as unsupported, until a fetch has succeeded.
-    pub fn new(config: ClientConfig, login: &Arc<Login>, wanted: Wanted, may_give_up: bool) -> Result<Self, Failure> {
+    pub fn new(
+        config: ClientConfig,
+        login: &Arc<Login>,
+        wakeup: &Arc<Wakeup>,
+        wanted: Wanted,
+        may_give_up: bool,
+    ) -> Result<Self, Failure> {
         if config.get("client.rack").is_some_and(|rack| !rack.is_empty()) {
             return Err(Failure::Unsupported("'properties.client.rack' asks for fetches from followers".to_owned()));
         }
         let settings = Settings::read(&config).ok_or_else(|| Failure::Unsupported("a client setting is invalid".to_owned()))?;
         let dialer = Arc::new(Dialer::new(config, login)?);
         Ok(Self {
-            lookup: Lookup::new(&dialer, settings.backoff.clone(), settings.lookup_interval),
+            lookup: Lookup::new(&dialer, wakeup, settings.backoff.clone(), settings.lookup_interval),
             dialer,
+            wakeup: wakeup.clone(),
             settings,
             wants_headers: wanted.headers,
             cursors: BTreeMap::new(),
-            topics: BTreeMap::new(),
+            topics: BTreeSet::new(),
             brokers: BTreeMap::new(),
             lookup_failure: None,
             chunks: VecDeque::new(),
@@ -124,7 +139,7 @@ impl Fetcher {
         let has_received = self.receive()?;
         self.send()?;
         if !self.topics.is_empty() && self.lookup.is_due() {
-            self.lookup.start(self.topics.keys(), self.brokers.values().map(|broker| broker.address.clone()));
+            self.lookup.start(self.topics.iter(), self.brokers.values().map(|broker| broker.address.clone()));
         }
         Ok(has_received)
     }
@@ -155,25 +170,29 @@ impl Fetcher {
         for listed in response.brokers {
             let (id, address) = (listed.node_id.0, Address { host: listed.host.to_string(), port: listed.port as u16 });
             let same = old.remove(&id).filter(|broker| broker.address == address);
-            self.brokers.insert(id, same.unwrap_or_else(|| Broker::new(address, self.settings.backoff.clone())));
+            self.brokers
+                .insert(id, same.unwrap_or_else(|| Broker::new(address, self.settings.backoff.clone(), self.settings.idle_max)));
         }
         for topic in response.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            let Some(id) = self.topics.get_mut(name) else { continue };
             let error = ResponseError::try_from_code(topic.error_code);
             if error.is_none() && topic.topic_id.is_nil() {
                 return Err(format!("topic '{name}' has no id"));
             }
-            if id.is_nil() {
-                *id = topic.topic_id;
-            }
             // The assigner decides about a topic that was deleted or recreated.
-            if let Some(error) = error.or((*id != topic.topic_id).then_some(ResponseError::InconsistentTopicId)) {
+            if let Some(error) = error {
                 self.cursors.values_mut().filter(|cursor| cursor.topic == name).for_each(|cursor| cursor.fail(error));
                 continue;
             }
             for partition in topic.partitions {
                 let Some(cursor) = self.cursors.get_mut(&offset::number(name, partition.partition_index)) else { continue };
+                if cursor.topic_id.is_nil() {
+                    cursor.topic_id = topic.topic_id;
+                }
+                if cursor.topic_id != topic.topic_id {
+                    cursor.fail(ResponseError::InconsistentTopicId);
+                    continue;
+                }
                 cursor.set_leader(Some(partition.leader_id.0).filter(|id| self.brokers.contains_key(id)), partition.leader_epoch);
             }
         }
@@ -201,6 +220,7 @@ impl Fetcher {
     fn accept(&mut self, broker: i32, response: FetchResponse, requested: &Requested) {
         (self.last_broker, self.failures_left) = (broker, None);
         self.responses += 1;
+        self.brokers.entry(broker).and_modify(|broker| broker.throttle(response.throttle_time_ms));
         if let Some(error) = ResponseError::try_from_code(response.error_code) {
             self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)).for_each(|cursor| cursor.fail(error));
         }
@@ -232,19 +252,29 @@ impl Fetcher {
         let mut failures = Vec::new();
         for (id, cursors) in by_leader {
             let Some(broker) = self.brokers.get_mut(&id).filter(|broker| broker.may_fetch()) else { continue };
-            let sent = broker.fetch(&self.dialer, || request(cursors, &self.topics, &self.settings));
+            let sent = broker.fetch(&self.dialer, &self.wakeup, || request(cursors, &self.settings));
             failures.extend(sent.err().map(|failure| (id, failure)));
         }
         failures.into_iter().try_for_each(|(id, failure)| self.lose(id, failure))
     }
+
+    /// The time until a step is due that neither a socket nor a task announces.
+    fn next_step(&self) -> Duration {
+        let of_cursor = |cursor: &Cursor| match cursor.leader().and_then(|id| self.brokers.get(&id)) {
+            Some(broker) if broker.fetching().is_some() => Duration::MAX,
+            Some(broker) => broker.throttled_for().unwrap_or(RETRY_STEP),
+            None => RETRY_STEP,
+        };
+        self.cursors.values().filter(|cursor| cursor.is_active()).map(of_cursor).min().unwrap_or(Duration::MAX)
+    }
 }
 
 /// A broker fills its response in the order of the request, so the partitions that have waited longest come first.
-fn request(mut cursors: Vec<(u64, &Cursor)>, topics: &BTreeMap<String, Uuid>, settings: &Settings) -> (FetchRequest, Requested) {
+fn request(mut cursors: Vec<(u64, &Cursor)>, settings: &Settings) -> (FetchRequest, Requested) {
     cursors.sort_by_key(|(_, cursor)| cursor.served);
     let (mut request, mut requested) = (settings.request.clone(), Requested::with_capacity(cursors.len()));
-    for run in cursors.chunk_by(|(_, a), (_, b)| a.topic == b.topic) {
-        let id = topics.get(&run[0].1.topic).copied().unwrap_or_default();
+    for run in cursors.chunk_by(|(_, a), (_, b)| a.topic_id == b.topic_id) {
+        let id = run[0].1.topic_id;
         requested.extend(run.iter().map(|(number, cursor)| ((id, cursor.partition), (*number, cursor.offset()))));
         let partitions = run.iter().map(|(_, cursor)| {
             FetchPartition::default()
@@ -261,8 +291,9 @@ fn request(mut cursors: Vec<(u64, &Cursor)>, topics: &BTreeMap<String, Uuid>, se
 impl Feed for Fetcher {
     fn assign(&mut self, partitions: &[(&PartitionOffset, i64)]) -> Result<()> {
         for (position, first) in partitions {
-            self.topics.entry(position.topic.clone()).or_default();
-            self.cursors.insert(position.number(), Cursor::new(position.topic.clone(), position.partition, *first));
+            self.topics.insert(position.topic.clone());
+            let id = u128::from_str_radix(&position.topic_id, 16).map_or(Uuid::nil(), Uuid::from_u128);
+            self.cursors.insert(position.number(), Cursor::new(position.topic.clone(), id, position.partition, *first));
         }
         Ok(())
     }
@@ -273,7 +304,7 @@ impl Feed for Fetcher {
     }
 
     fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read> {
-        let deadline = Instant::now() + wait;
+        let mut deadline = Instant::now() + wait;
         while intake.taken.has_room() {
             if let Some((number, chunk)) = self.chunks.front_mut() {
                 let read = intake.partition(*number, |inlet| chunk.deliver(inlet, self.wants_headers, &mut self.scratch));
@@ -288,11 +319,17 @@ impl Feed for Fetcher {
                 Err(reason) => return Ok(Read::Unsupported(reason)),
             };
             let left = deadline.saturating_duration_since(Instant::now());
-            if self.chunks.is_empty() && (left.is_zero() || intake.taken.items > 0) {
+            // Ending with an empty response saves waking once more for the deadline.
+            let is_over = left.is_zero() || has_received && left < wait / 2;
+            if self.chunks.is_empty() && (is_over || intake.taken.items > 0) {
                 return Ok(Read::Drained);
             }
-            if !has_received {
-                connection::wait(self.brokers.values().filter_map(Broker::fetching), left);
+            let connections = self.brokers.values().filter_map(Broker::fetching);
+            if !has_received
+                && connection::wait(connections, Some(self.wakeup.as_fd()), left.min(self.next_step()))
+                && self.wakeup.take()
+            {
+                deadline = Instant::now();
             }
         }
         Ok(Read::Full)
@@ -301,10 +338,54 @@ impl Feed for Fetcher {
     fn waits_for(&self) -> Option<String> {
         self.cursors.values().filter(|cursor| cursor.is_active()).find_map(|cursor| {
             let reason = match cursor.leader().and_then(|id| self.brokers.get(&id)) {
-                Some(broker) => broker.failure.clone(),
+                Some(broker) => broker.waits_for(),
                 None => self.lookup_failure.clone().or_else(|| cursor.failure.map(|error| error.to_string())),
             };
             reason.map(|reason| format!("partition {}/{}: {reason}", cursor.topic, cursor.partition))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
+    use kafka_protocol::protocol::StrBytes;
+
+    use super::*;
+
+    /// It was assigned `t/0` with this id, and has learned that broker 0 leads it under the id 0xab. It never connects.
+    fn after_a_lookup(topic_id: &str) -> Fetcher {
+        let wakeup = Arc::new(Wakeup::new().unwrap());
+        let mut fetcher = Fetcher::new(ClientConfig::new(), &Arc::default(), &wakeup, Wanted::default(), false).unwrap();
+        let stored = serde_json::json!({ "layout": 1, "topic": "t", "topic_id": topic_id, "partition": 0, "offset": 0 });
+        fetcher.assign(&[(&serde_json::from_value(stored).unwrap(), 0)]).unwrap();
+        let topic = MetadataResponseTopic::default()
+            .with_name(Some(StrBytes::from_static_str("t").into()))
+            .with_topic_id(Uuid::from_u128(0xab))
+            .with_partitions(vec![MetadataResponsePartition::default()]);
+        let broker = MetadataResponseBroker::default().with_host(StrBytes::from_static_str("b")).with_port(1);
+        fetcher.learn(MetadataResponse::default().with_brokers(vec![broker]).with_topics(vec![topic])).unwrap();
+        fetcher
+    }
+
+    #[test]
+    fn a_topic_that_was_recreated_before_the_first_lookup_is_not_fetched() {
+        let leader = |topic_id: &str| after_a_lookup(topic_id).cursors.values().next().unwrap().leader();
+        assert_eq!(leader(&format!("{:032x}", 0xab)), Some(0));
+        assert_eq!(leader(&format!("{:032x}", 0xcd)), None);
+        assert_eq!(leader(""), Some(0));
+    }
+
+    #[test]
+    fn a_throttling_broker_is_what_the_source_waits_for() {
+        let mut fetcher = after_a_lookup("");
+        let mut waits_after = |time_ms| {
+            fetcher.accept(0, FetchResponse::default().with_throttle_time_ms(time_ms), &Requested::new());
+            (fetcher.waits_for(), fetcher.brokers[&0].may_fetch())
+        };
+        let reason = "partition t/0: broker b:1 throttles fetches, because a quota is exceeded";
+        assert_eq!(waits_after(i32::MAX), (Some(reason.to_owned()), false));
+        assert_eq!(waits_after(0), (None, true));
     }
 }

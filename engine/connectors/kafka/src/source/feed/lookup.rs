@@ -13,12 +13,14 @@ use crate::client::REQUEST;
 use crate::protocol::Failure;
 use crate::protocol::connection::Connection;
 use crate::protocol::dialer::{Address, Dialer, METADATA_VERSION};
+use crate::source::wakeup::Wakeup;
 
 /// A connection serves further lookups for this long, since some services throttle logins. Then another broker is asked.
 const KEEP_CONNECTION: Duration = Duration::from_secs(15);
 
 pub struct Lookup {
     dialer: Arc<Dialer>,
+    wakeup: Arc<Wakeup>,
     backoff: Backoff,
     task: Option<Task<(Connection, MetadataResponse)>>,
     connection: Option<Connection>,
@@ -33,9 +35,10 @@ pub struct Lookup {
 }
 
 impl Lookup {
-    pub fn new(dialer: &Arc<Dialer>, backoff: Backoff, interval: Duration) -> Self {
+    pub fn new(dialer: &Arc<Dialer>, wakeup: &Arc<Wakeup>, backoff: Backoff, interval: Duration) -> Self {
         Self {
             dialer: dialer.clone(),
+            wakeup: wakeup.clone(),
             backoff,
             task: None,
             connection: None,
@@ -65,7 +68,7 @@ impl Lookup {
             (self.turn, self.connected_at) = (self.turn + 1, self.started_at);
         }
         let (dialer, connection) = (self.dialer.clone(), self.connection.take());
-        self.task = Some(Task::start(move || {
+        self.task = Some(Task::start(&self.wakeup, move || {
             let address = address.ok_or_else(|| Failure::Unsupported("there is no bootstrap server".to_owned()))?;
             let mut connection = connection.map_or_else(|| dialer.connect(&address), Ok)?;
             connection.call(&request, METADATA_VERSION, REQUEST).map(|response| (connection, response))

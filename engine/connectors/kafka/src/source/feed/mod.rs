@@ -19,6 +19,7 @@ use super::intake::Intake;
 use super::offset::PartitionOffset;
 use super::scan::ReaderChoice;
 use super::shared::SharedState;
+use super::wakeup::Wakeup;
 use crate::client::{Client, RECORD_OVERHEAD_BYTES};
 use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
@@ -40,7 +41,8 @@ pub fn config(login: &Login, run: &JobRun) -> ClientConfig {
         ("fetch.max.bytes", "2097152"),
         ("max.partition.fetch.bytes", "1048576"),
         ("fetch.queue.backoff.ms", "5"),
-        ("fetch.wait.max.ms", "100"),
+        // Below the wait of an idle reader, which then wakes only for the broker's empty responses.
+        ("fetch.wait.max.ms", "90"),
         ("enable.partition.eof", "true"),
         ("auto.offset.reset", "error"),
         ("isolation.level", "read_committed"),
@@ -64,7 +66,7 @@ pub trait Feed: Send {
     /// Records that were fetched before a pause may still be delivered.
     fn set_paused(&mut self, partition: &PartitionOffset, is_paused: bool) -> Result<()>;
 
-    /// Delivers what is there, and waits up to `wait` if nothing is.
+    /// Delivers what is there, and waits up to `wait` if nothing is. The reader's [`Wakeup`] ends a long wait.
     fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read>;
 
     /// Why a partition can't be fetched, unless that was delivered as its error.
@@ -74,12 +76,12 @@ pub trait Feed: Send {
 }
 
 /// The feed that the table asks for.
-pub fn open(shared: &SharedState, client: &Arc<Client>, wanted: Wanted) -> Result<Box<dyn Feed>> {
+pub fn open(shared: &SharedState, client: &Arc<Client>, wakeup: &Arc<Wakeup>, wanted: Wanted) -> Result<Box<dyn Feed>> {
     let choice = shared.scan.reader;
     if choice == ReaderChoice::Librdkafka {
         return Ok(Box::new(QueueFeed::new(client, wanted)));
     }
-    match Fetcher::new(config(&shared.login, &shared.run), &shared.login, wanted, choice == ReaderChoice::Auto) {
+    match Fetcher::new(config(&shared.login, &shared.run), &shared.login, wakeup, wanted, choice == ReaderChoice::Auto) {
         Ok(fetcher) => Ok(Box::new(fetcher)),
         Err(failure) => fall_back(shared, client, wanted, &failure.to_string()),
     }

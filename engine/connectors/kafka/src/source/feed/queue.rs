@@ -16,6 +16,9 @@ use crate::source::intake::{Inlet, Intake, POLL_BYTES, Taken};
 use crate::source::offset::{self, PartitionOffset};
 use crate::{frame, internal};
 
+/// No wakeup ends a wait for the queue, so it is short.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+
 pub struct QueueFeed {
     queue: Queue,
     wanted: Wanted,
@@ -50,7 +53,7 @@ impl Feed for QueueFeed {
             // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
             let Taken { items, items_max, bytes } = intake.taken;
             let fitting = ((POLL_BYTES - bytes) * items / bytes.max(1)).max(1);
-            let messages = self.queue.take(BATCH.min(items_max - items).min(fitting), std::mem::take(&mut wait));
+            let messages = self.queue.take(BATCH.min(items_max - items).min(fitting), std::mem::take(&mut wait).min(WAIT_MAX));
             if messages.is_empty() {
                 return Ok(Read::Drained);
             }

@@ -1,17 +1,25 @@
 //! Blocking work on a thread of its own, so that one slow broker doesn't hold up the others' records.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use crate::protocol::Failure;
+use crate::source::wakeup::Wakeup;
 
 /// Dropping it leaves the work to end by its own timeouts.
 pub struct Task<T>(Receiver<Result<T, Failure>>);
 
 impl<T: Send + 'static> Task<T> {
-    pub fn start(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Self {
+    /// Wakes `wakeup` when there is a result.
+    pub fn start(wakeup: &Arc<Wakeup>, work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Self {
         let (sender, receiver) = sync_channel(1);
+        let wakeup = wakeup.clone();
+        let run = move || {
+            drop(sender.send(work()));
+            wakeup.wake();
+        };
         // Without a thread the channel closes, which `result` reports.
-        drop(std::thread::Builder::new().name("kafka-connect".to_owned()).spawn(move || drop(sender.send(work()))));
+        drop(std::thread::Builder::new().name("kafka-connect".to_owned()).spawn(run));
         Self(receiver)
     }
 
