@@ -2,12 +2,18 @@
 
 use std::sync::Once;
 
+use super::topology;
+
 /// Prefers `node` for the pages that this thread, and threads that it starts, touch first. When the node is full, they come from
-/// another. A policy that the process was started with, as by `numactl`, is kept. A refusal is logged once.
+/// another. A policy that the process was started with, as by `numactl`, is kept. A refusal is logged once:
+/// as a warning only if there are several nodes, since containers usually refuse.
 pub(crate) fn prefer_node(node: usize) {
     static REFUSAL: Once = Once::new();
     if let Err(error) = try_prefer_node(node) {
-        REFUSAL.call_once(|| tracing::info!("cannot bind memory to NUMA node {node}, so the kernel places it: {error}"));
+        REFUSAL.call_once(|| {
+            let message = format!("cannot bind memory to NUMA node {node}, so the kernel places it: {error}");
+            if topology::has_several_nodes() { tracing::warn!("{message}") } else { tracing::info!("{message}") }
+        });
     }
 }
 
@@ -59,8 +65,7 @@ mod linux {
     #[cfg(test)]
     mod tests {
         #![allow(clippy::unwrap_used, reason = "tests")]
-        use super::super::super::topology;
-        use super::super::prefer_node;
+        use super::super::{prefer_node, topology};
         use super::*;
 
         const MPOL_INTERLEAVE: c_int = 3;

@@ -20,6 +20,10 @@ pub(super) fn read_sysfs(path: &str) -> Option<String> {
     std::fs::read_to_string(format!("{SYSFS}/{path}")).ok()
 }
 
+pub(super) fn has_several_nodes() -> bool {
+    read_sysfs("node/online").and_then(|text| parse_list(&text)).is_some_and(|nodes| nodes.len() > 1)
+}
+
 /// Describes the allowed CPUs, in order. `read` returns a file below [`SYSFS`]. Without files, each CPU is a physical core.
 pub(super) fn describe(allowed: impl IntoIterator<Item = usize>, read: impl Fn(&str) -> Option<String>) -> Vec<Cpu> {
     let allowed = BTreeSet::from_iter(allowed);
