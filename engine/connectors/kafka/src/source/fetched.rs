@@ -34,6 +34,30 @@ pub struct Fetched {
     bytes: Vec<u8>,
 }
 
+/// Empty buffers for the next partitions that get records, so that idle partitions don't keep one each.
+#[derive(Default)]
+pub struct Spares(Vec<Fetched>);
+
+impl Spares {
+    /// A poll of a backlog spans a few partitions, and a new buffer is copied each time it grows.
+    const COUNT_MAX: usize = 4;
+
+    /// Gives `records` a buffer unless it has one.
+    pub fn lend(&mut self, records: &mut Fetched) {
+        if records.bytes.capacity() == 0 {
+            *records = self.0.pop().unwrap_or_default();
+        }
+    }
+
+    /// Takes the buffer of `records`, which are empty.
+    pub fn reclaim(&mut self, records: &mut Fetched) {
+        let buffer = std::mem::take(records);
+        if buffer.bytes.capacity() > 0 && self.0.len() < Self::COUNT_MAX {
+            self.0.push(buffer);
+        }
+    }
+}
+
 impl Fetched {
     #[inline]
     pub fn push(&mut self, record: &Record<'_>) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rdkafka::error::RDKafkaErrorCode;
 
-use super::fetched::{Fetched, Record};
+use super::fetched::{Record, Spares};
 use super::partition::{Needs, Partition};
 use crate::error::Result;
 
@@ -33,7 +33,7 @@ pub struct Intake<'a> {
     pub partitions: &'a mut BTreeMap<u64, Partition>,
     pub touched: &'a mut BTreeSet<u64>,
     pub doubted: &'a mut BTreeSet<u64>,
-    pub spare: &'a mut Fetched,
+    pub spares: &'a mut Spares,
     pub needs: &'a mut Needs,
     pub fetch_error: &'a mut Option<(u64, String)>,
     pub waited: Duration,
@@ -44,9 +44,7 @@ impl Intake<'_> {
     /// Has `deliver` pass on consecutive items of one partition; `None` if the reader doesn't have that partition.
     pub fn partition<T>(&mut self, number: u64, deliver: impl FnOnce(&mut Inlet<'_>) -> T) -> Option<T> {
         let partition = self.partitions.get_mut(&number)?;
-        if partition.records.is_empty() {
-            partition.records = std::mem::take(self.spare);
-        }
+        self.spares.lend(&mut partition.records);
         self.fetch_error.take_if(|(of, _)| *of == number);
         let buffered_bytes = partition.records.bytes();
         let mut inlet = Inlet { partition, needs: self.needs, taken: &mut self.taken, error: None };

@@ -11,7 +11,7 @@ use tiderace_base::ids::SplitId;
 use super::audit::{Auditor, Finding};
 use super::compaction::{ReadKeys, now_ms};
 use super::feed::{self, Feed, Read};
-use super::fetched::{Fetched, Wanted};
+use super::fetched::{Spares, Wanted};
 use super::gate::{Gate, Passage};
 use super::handover::{Ends, NOT_READ, Promises};
 use super::intake::{Intake, Taken};
@@ -87,8 +87,7 @@ pub struct Reader {
     /// The size of the records that wait for a survey.
     unsurveyed_bytes: usize,
     reported_times: Vec<(SplitId, EventTime)>,
-    /// An empty buffer for the next partition that gets records, so that idle partitions don't keep one each.
-    spare: Fetched,
+    spares: Spares,
     /// The last fetch error and its partition.
     fetch_error: Option<(u64, String)>,
     has_delivered: bool,
@@ -137,7 +136,7 @@ impl Reader {
             open_splits: 0,
             has_no_partition: false,
             reported_times: Vec::new(),
-            spare: Fetched::default(),
+            spares: Spares::default(),
             fetch_error: None,
             has_delivered: false,
             was_drained: false,
@@ -310,7 +309,7 @@ impl Reader {
             partitions: &mut self.partitions,
             touched: &mut self.touched,
             doubted: &mut self.doubted,
-            spare: &mut self.spare,
+            spares: &mut self.spares,
             needs: &mut self.needs,
             fetch_error: &mut self.fetch_error,
             waited: self.waited.0,
@@ -396,7 +395,7 @@ impl Reader {
             if is_parked {
                 self.touched.insert(number);
             } else {
-                self.spare = std::mem::take(&mut partition.records);
+                self.spares.reclaim(&mut partition.records);
                 partition.split.is_rewritten.store(partition.is_rewritten, Relaxed);
                 partition.split.is_out_of_range.store(partition.is_out_of_range || partition.is_rewritten, Release);
             }

@@ -19,6 +19,8 @@ use crate::{ffi, lock};
 
 /// The pause after a survey is as long as the survey took, between these bounds.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+/// The lower bound in latency mode.
+const SHORT_PAUSE: Duration = Duration::from_millis(2);
 /// Listing all topics for a pattern is costly in a large cluster, so the pause grows by this multiple of its time.
 const LISTING_PAUSE_FACTOR: u32 = 9;
 const LISTING_PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -41,12 +43,14 @@ impl Surveyor {
     }
 
     pub fn serve(mut self) {
+        let pause_min = if self.run.prefers_latency { SHORT_PAUSE } else { PAUSE.0 };
         while let Some(sequence) = self.shared.surveys.begin() {
             let (began, was_connected) = (Instant::now(), self.client.is_some());
             let survey = self.survey(sequence);
+            let least = if survey.is_ok() { pause_min } else { PAUSE.0 };
             self.shared.surveys.finish(survey);
             let of_listing = (std::mem::take(&mut self.listing_time) * LISTING_PAUSE_FACTOR).min(LISTING_PAUSE_MAX);
-            std::thread::sleep(if was_connected { began.elapsed().clamp(PAUSE.0, PAUSE.1).max(of_listing) } else { PAUSE.0 });
+            std::thread::sleep(if was_connected { began.elapsed().clamp(least, PAUSE.1).max(of_listing) } else { PAUSE.0 });
         }
     }
 
