@@ -26,6 +26,7 @@ use crate::parse::types::TideraceTypes;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanVersion;
 use crate::time::Zone;
+use crate::workarounds::compared_floats::normalized_plan;
 
 /// A state for one partition, so that rows stay in order. Use [`physical`] to run a plan with it.
 pub(crate) fn session_state(
@@ -106,5 +107,5 @@ pub(crate) fn optimized(context: &SessionContext, zone: Zone, plan: LogicalPlan)
 /// Prepares an optimized plan to run.
 pub(crate) async fn physical(context: &SessionContext, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     let state = context.state();
-    state.query_planner().create_physical_plan(plan, &state).await
+    state.query_planner().create_physical_plan(&normalized_plan(plan.clone())?, &state).await
 }

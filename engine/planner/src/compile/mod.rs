@@ -33,7 +33,7 @@ use crate::functions::CheckedCall;
 use crate::operators::chain::{FusedChain, Step};
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
-use crate::workarounds::{nested_zero, rewritten_calls};
+use crate::workarounds::{compared_floats, rewritten_calls};
 
 /// A stateless step over a stream, still in logical form.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub(crate) enum LogicalStep {
 /// Compiles one expression over columns. Sums, differences, products and negatives of integers and decimals that don't fit their
 /// type are errors; so are invalid arguments and oversized results of DataFusion functions.
 pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-    let expr = nested_zero::normalized(rewritten_calls::rewritten(expr.clone(), schema)?, schema)?;
+    let expr = compared_floats::normalized(rewritten_calls::rewritten(expr.clone(), schema)?, schema)?.data;
     let compiled = create_physical_expr(&expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
     // DataFusion's own arithmetic wraps by default.
     let checked = compiled.transform_up(|part| {

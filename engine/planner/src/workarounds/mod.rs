@@ -3,6 +3,7 @@
 //! Each file has a test that shows the fault in plain DataFusion. When an upgrade makes that test fail, remove the workaround.
 
 pub(crate) mod checked_negative;
+pub(crate) mod compared_floats;
 pub(crate) mod conditions;
 pub(crate) mod constant_overflow;
 pub(crate) mod decimal_range;
@@ -10,7 +11,6 @@ pub(crate) mod declared_not_null;
 pub(crate) mod filter_pushdown;
 pub(crate) mod long_product;
 pub(crate) mod nested_in;
-pub(crate) mod nested_zero;
 pub(crate) mod null_safe_keys;
 pub(crate) mod nvl_types;
 pub(crate) mod percentile;

@@ -89,6 +89,28 @@ fn types_and_values_are_those_of_the_guide() {
     check("numbers-guide-aggregates", &rows.iter().filter(is_aggregate).copied().collect::<Vec<_>>());
 }
 
+#[test]
+fn the_sign_of_a_nan_or_a_zero_does_not_matter_in_comparisons() {
+    for column in ["x", "r"] {
+        let kind = if column == "x" { "DOUBLE" } else { "REAL" };
+        let nan = format!("({column} * CAST('NaN' AS {kind}))");
+        let (minus_nan, minus_zero) = (format!("(-{nan})"), format!("(-({column} - {column}))"));
+        let holding = [
+            format!("{minus_nan} > {column}"),
+            format!("{minus_nan} = {nan}"),
+            format!("{minus_nan} NOT BETWEEN CAST('-Infinity' AS {kind}) AND 1 AND {minus_nan} BETWEEN 1 AND {nan}"),
+            format!("[{minus_nan}] = [{nan}]"),
+            format!("least({minus_nan}, {column}) = {column}"),
+            format!("greatest({minus_nan}, {column}) = {nan}"),
+            format!("{minus_nan} IN (1, 2, 3, CAST('NaN' AS {kind}))"),
+            format!("{minus_zero} IN (1, 2, 3, 0)"),
+            format!("NULLIF({minus_zero}, 0) IS NULL"),
+            format!("CASE {minus_zero} WHEN 1 THEN false WHEN 0 THEN true END"),
+        ];
+        check(&format!("numbers-signs-{column}"), &Vec::from_iter(holding.iter().map(|expr| (expr.as_str(), "", "true"))));
+    }
+}
+
 /// Values of PostgreSQL, or of exact arithmetic.
 #[test]
 fn values_are_those_of_postgresql() {

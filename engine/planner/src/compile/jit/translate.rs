@@ -23,6 +23,7 @@ use crate::compile::scaled_column::ScaledColumn;
 use crate::compile::true_if_error::TrueIfError;
 use crate::functions::{CheckedCall, is_number_cast};
 use crate::workarounds::checked_negative::CheckedNegative;
+use crate::workarounds::compared_floats::is_normalization;
 use crate::workarounds::decimal_range::DecimalRange;
 
 /// The largest program of one step. It bounds the time to compile.
@@ -178,12 +179,11 @@ impl<'s> Translator<'s> {
 
     /// An operand of a comparison, as a number.
     fn comparable(&mut self, expr: &Physical, common: &DataType, is_guarded: bool) -> Option<Expr> {
-        let operand = self.typed(expr, common, is_guarded)?;
+        let operand = self.typed(unnormalized(expr), common, is_guarded)?;
         Some(if *common == DataType::Boolean { operand.unary(Unary::ToInteger) } else { operand })
     }
 
-    /// `subject = candidate` for each candidate, as IN, NULLIF and a simple CASE compare. For floats they tell −0.0 from 0.0, so
-    /// those are left to the kernels.
+    /// `subject = candidate` for each candidate, as IN, NULLIF and a simple CASE compare. Floats are left to the kernels.
     fn equalities<'e>(
         &mut self,
         subject: &Physical,
@@ -248,6 +248,11 @@ pub(super) fn call_of(expr: &Physical) -> Option<&ScalarFunctionExpr> {
     expr.downcast_ref::<CheckedCall>().map(CheckedCall::call).or_else(|| expr.downcast_ref())
 }
 
+/// A compared float as it was computed. The code declines NaNs and takes both zeros as equal, so it needs no normalization.
+fn unnormalized(expr: &Physical) -> &Physical {
+    call_of(expr).filter(|call| is_normalization(call.fun())).and_then(|call| call.args().first()).unwrap_or(expr)
+}
+
 fn not_if(negates: bool, condition: Expr) -> Expr {
     if negates { condition.unary(Unary::Not) } else { condition }
 }
@@ -279,6 +284,6 @@ fn is_cheap_and_infallible(expr: &Physical) -> bool {
         || expr.is::<InListExpr>()
         || expr.downcast_ref::<BinaryExpr>().is_some_and(is_comparison)
         || expr.downcast_ref::<LikeExpr>().is_some_and(|like| like.pattern().is::<Literal>())
-        || call_of(expr).is_some_and(|call| call.fun().inner().is::<GetFieldFunc>());
+        || call_of(expr).is_some_and(|call| call.fun().inner().is::<GetFieldFunc>() || is_normalization(call.fun()));
     is_simple && expr.children().into_iter().all(is_cheap_and_infallible)
 }
