@@ -380,6 +380,40 @@ pub fn has_events<C: ClientContext>(client: &rdkafka::client::Client<C>) -> bool
     }
 }
 
+/// Unparks a thread whenever a client gets events after it had none, until this is dropped.
+pub struct EventAlarm<'c> {
+    queue: *mut c::rd_kafka_queue_t,
+    _thread: Box<std::thread::Thread>,
+    _client: std::marker::PhantomData<&'c ()>,
+}
+
+impl<'c> EventAlarm<'c> {
+    pub fn for_this_thread<C: ClientContext>(client: &'c rdkafka::client::Client<C>) -> Self {
+        unsafe extern "C" fn unpark(_client: *mut c::rd_kafka_t, thread: *mut std::ffi::c_void) {
+            // SAFETY: it is the boxed thread, which the alarm frees only after it has removed this callback.
+            unsafe { &*thread.cast::<std::thread::Thread>() }.unpark();
+        }
+        let thread = Box::new(std::thread::current());
+        // SAFETY: the client outlives the alarm, which owns the queue's handle and the callback's argument.
+        let queue = unsafe {
+            let queue = c::rd_kafka_queue_get_main(client.native_ptr());
+            c::rd_kafka_queue_cb_event_enable(queue, Some(unpark), std::ptr::from_ref(&*thread).cast_mut().cast());
+            queue
+        };
+        Self { queue, _thread: thread, _client: std::marker::PhantomData }
+    }
+}
+
+impl Drop for EventAlarm<'_> {
+    fn drop(&mut self) {
+        // SAFETY: the handle is valid and destroyed once. The queue's lock keeps the callback from running after its removal.
+        unsafe {
+            c::rd_kafka_queue_cb_event_enable(self.queue, None, std::ptr::null_mut());
+            c::rd_kafka_queue_destroy(self.queue);
+        }
+    }
+}
+
 /// Has a producer send its queued records without lingering, for as long as this call waits for them.
 pub fn flush<C: ClientContext>(producer: &rdkafka::client::Client<C>, wait: Duration) {
     // SAFETY: the client is alive. A timeout is expected; delivery reports tell the outcome.

@@ -8,6 +8,7 @@ mod latest;
 mod limits;
 mod marker;
 mod output_record;
+mod polled_producer;
 mod queue;
 mod sender;
 mod stamps;

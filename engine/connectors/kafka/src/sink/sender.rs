@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{Header, Message, OwnedHeaders};
-use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
+use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
 use super::Session;
 use super::intent::Spans;
 use super::limits::Limits;
 use super::output_record::OutputRecord;
+use super::polled_producer::PolledProducer;
 use crate::client::{ABORT_CHECK_INTERVAL, Context, RECORD_OVERHEAD_BYTES, REQUEST, RETRY, START_TIMEOUT, create, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
 use crate::login::Login;
@@ -92,7 +93,7 @@ impl ProducerContext for Context {
 }
 
 pub struct Sender {
-    pub producer: Arc<ThreadedProducer<Context>>,
+    pub producer: Arc<PolledProducer>,
     session: Arc<Session>,
     topic: String,
     /// The last known partition count; only for records with a slot.
@@ -125,7 +126,7 @@ impl Sender {
             let linger_ms = (transaction_timeout(&session.login).as_millis() - 1).min(TRANSACTION_TIMEOUT_MS.into());
             config.set("linger.ms", linger_ms.to_string()).set("queue.buffering.max.messages", "0").remove("batch.size");
         }
-        let producer = create::<ThreadedProducer<Context>>(&config, &session.login, |producer| producer.client())?;
+        let producer = create::<PolledProducer>(&config, &session.login, |producer| producer.client())?;
         let mut sender = Self {
             producer,
             session: session.clone(),
@@ -216,7 +217,7 @@ impl Sender {
 
     /// Calls the transactional API, retrying on retriable errors. Uses a separate thread, as `send_offsets_to_transaction`
     /// ignores its timeout while the broker is down; an abandoned call is fenced by the next producer.
-    pub fn call(&self, call: impl Fn(&ThreadedProducer<Context>) -> KafkaResult<()> + Send + 'static) -> Result<()> {
+    pub fn call(&self, call: impl Fn(&BaseProducer<Context>) -> KafkaResult<()> + Send + 'static) -> Result<()> {
         let (since, producer, run, (answer, answers)) =
             (Instant::now(), self.producer.clone(), self.session.run.clone(), channel());
         let timeout = self.call_timeout;
