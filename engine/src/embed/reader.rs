@@ -5,20 +5,24 @@ use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::Instant;
 
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use serde_json::{Value, json};
 use twox_hash::XxHash3_64;
 
 use super::input::{Feed, FeedItem, RECHECK_INTERVAL, Start, held_bytes};
 use super::queue::Waiting;
+use crate::batch::{DeltaBatch, Weights};
 use crate::connect::memory::project::project;
 use crate::connect::{CoreInit, EventTime, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::ids::SplitId;
 
 const SPLIT: SplitId = SplitId(0);
 /// The byte limit of a poll, which always takes at least one batch. Dozens of polls may be queued for the core.
 const POLL_BYTES_MAX: usize = 256 << 10;
+/// Batches of up to this many rows are cheaper to copy than to process one by one.
+const JOINED_ROWS_MAX: usize = 16;
 /// The only entry in the source's position.
 const ENTRY: u64 = 0;
 
@@ -141,6 +145,11 @@ struct FeedReader {
     told: Vec<(SplitId, EventTime)>,
 }
 
+/// Whether to join a batch with others that have queued up, so that a backlog of single rows drains quickly.
+fn is_small(batch: &DeltaBatch) -> bool {
+    matches!(batch.weights, Weights::Ones(rows) if rows <= JOINED_ROWS_MAX)
+}
+
 /// Locks the queue: on the core only if that needs no waiting, and on a thread when there is something to read or it is time to
 /// check for a stop.
 fn lock_queue(feed: &Feed) -> Option<MutexGuard<'_, Waiting<FeedItem>>> {
@@ -192,15 +201,22 @@ impl SourceReader for FeedReader {
         let is_over = waiting.is_closed && waiting.is_empty();
         let is_idle = taken.is_empty() && self.told.is_empty();
         self.feed.queue.tell(waiting);
-        for (batch, at) in taken {
+        for (batch, at) in &mut taken {
             self.at.rows += batch.num_rows() as u64;
-            self.at.at = at.or(self.at.at.take().filter(|_| batch.num_rows() == 0));
+            self.at.at = at.take().or(self.at.at.take().filter(|_| batch.num_rows() == 0));
             self.has_moved = true;
-            if batch.num_rows() > 0 {
-                let weights = batch.weights;
-                let rows = project(&batch.rows, &self.schema)?;
-                out.push(SourceEvent::Rows(SourceBatch { split: SPLIT, rows, weights, rejected: Vec::new() }));
-            }
+        }
+        taken.retain(|(batch, _)| batch.num_rows() > 0);
+        for run in taken.chunk_by(|(one, _), (next, _)| is_small(one) && is_small(next)) {
+            let DeltaBatch { rows, weights } = match run {
+                [(batch, _)] => batch.clone(),
+                _ => {
+                    let rows = concat_batches(&self.feed.columns, run.iter().map(|(batch, _)| &batch.rows));
+                    DeltaBatch::append(rows.map_err(Diagnostic::internal)?)
+                }
+            };
+            let rows = project(&rows, &self.schema)?;
+            out.push(SourceEvent::Rows(SourceBatch { split: SPLIT, rows, weights, rejected: Vec::new() }));
         }
         if is_over {
             self.is_finished = true;
