@@ -1,11 +1,14 @@
 //! Latency in process: from the time an event is due to be pushed until the program has its result.
 //!
 //! The loop is open: events are due at a fixed rate whatever the job does, so a stall counts for every event that it delays. One
-//! thread pushes single rows and polls for results; the job has one core.
+//! thread pushes single rows and polls for results; the job has one core. Each has a CPU of its own. The first lines show what
+//! the machine allows: the same loop with a thread that only returns a number.
 //!
 //! Usage: `cargo bench --bench latency -- [filter|join|aggregate|window …] [--seconds N] [--rate N] [--mode NAME]`
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, TimestampMicrosecondArray};
@@ -59,23 +62,68 @@ fn main() {
     let is_named = |name: &str| args.iter().any(|arg| arg == name);
     let takes_all = !QUERIES.iter().any(|(name, ..)| is_named(name));
     println!("| query | mode | events/s | p50 µs | p99 | p99.9 | maximum |\n|---|---|---|---|---|---|---|");
+    let (rates, seconds) = (number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]), number("--seconds").unwrap_or(5));
+    for &rate in &rates {
+        print("no job", "spinning", rate, in_thread(|| measure_machine(rate, seconds)));
+    }
     for (query, sql, answers) in QUERIES.into_iter().filter(|(name, ..)| takes_all || is_named(name)) {
         for (mode, settings) in MODES.into_iter().filter(|(name, _)| value("--mode").is_none_or(|mode| mode == name)) {
-            for rate in number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]) {
-                let mut latencies =
-                    measure(&format!("{settings} {TABLES} {sql}"), answers, rate, number("--seconds").unwrap_or(5));
-                latencies.sort_unstable();
-                let [p50, p99, p999, most] =
-                    [0.5, 0.99, 0.999, 1.0].map(|share| latencies[((latencies.len() - 1) as f64 * share) as usize] as f64 / 1e3);
-                println!("| {query} | {mode} | {rate} | {p50:.1} | {p99:.1} | {p999:.0} | {most:.0} |");
+            for &rate in &rates {
+                print(query, mode, rate, in_thread(|| measure(&format!("{settings} {TABLES} {sql}"), answers, rate, seconds)));
             }
         }
     }
 }
 
+fn print(query: &str, mode: &str, rate: i64, mut latencies: Vec<i64>) {
+    latencies.sort_unstable();
+    let [p50, p99, p999, most] =
+        [0.5, 0.99, 0.999, 1.0].map(|share| latencies[((latencies.len() - 1) as f64 * share) as usize] as f64 / 1e3);
+    println!("| {query} | {mode} | {rate} | {p50:.1} | {p99:.1} | {p999:.0} | {most:.0} |");
+}
+
+/// A run pins its thread, and the next job's threads must not inherit that.
+fn in_thread<T: Send>(run: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| scope.spawn(run).join().expect("no panic"))
+}
+
+/// Pins this thread to the first or second of its CPUs. A pinned job of one core takes the first.
+fn pin(index: usize) {
+    let cpus = core_affinity::get_core_ids().unwrap_or_default();
+    assert!(core_affinity::set_for_current(*cpus.get(index).expect("two CPUs")));
+}
+
+/// The latencies without a job, ns.
+fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
+    let (period_ns, end) = (1_000_000_000 / rate, rate * seconds);
+    let (sent, returned) = (AtomicI64::new(0), AtomicI64::new(0));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            pin(0);
+            while returned.load(Ordering::Relaxed) < end {
+                returned.fetch_max(sent.load(Ordering::Relaxed), Ordering::Relaxed);
+            }
+        });
+        pin(1);
+        let mut latencies = vec![1; end as usize];
+        thread::sleep(WARM_UP);
+        let (mut answered, start) = (0, Instant::now());
+        while answered < end {
+            sent.fetch_max((start.elapsed().as_nanos() as i64 / period_ns + 1).min(end), Ordering::Relaxed);
+            while answered < returned.load(Ordering::Relaxed) {
+                latencies[answered as usize] = start.elapsed().as_nanos() as i64 - answered * period_ns;
+                answered += 1;
+            }
+        }
+        latencies
+    })
+}
+
 /// The latencies of a run, ns.
 fn measure(sql: &str, answers: Answers, rate: i64, seconds: i64) -> Vec<i64> {
-    let pipeline = Pipeline::start(sql).unwrap_or_else(|errors| panic!("{errors}"));
+    let pipeline =
+        Pipeline::builder(sql).pin(true).setting("engine.pin", "always").start().unwrap_or_else(|errors| panic!("{errors}"));
+    pin(1);
     let mut results = pipeline.results().expect("a bare query");
     if let Ok(prices) = pipeline.input("prices") {
         let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(0..KEYS));

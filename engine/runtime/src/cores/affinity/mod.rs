@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(ids(TWO_SOCKETS, 2..8, 3, 0), [4, 5, 6]);
         // The sibling of 9 isn't allowed, so 9 has its physical core to itself.
         assert_eq!(ids(TWO_SOCKETS, [0, 8, 9], 2, 0), [0, 9]);
-        assert_eq!(ids(TWO_SOCKETS, 0..2, 3, 0), []);
+        assert!(ids(TWO_SOCKETS, 0..2, 3, 0).is_empty());
     }
 
     #[test]
