@@ -142,11 +142,12 @@ fn killed_jobs_count_each_row_once() {
 #[test]
 fn rows_keep_their_order_while_the_subscriber_falls_behind_and_catches_up() {
     let pipeline = builder("5 ms", "SELECT k, v AS total FROM t").input_bytes(4096).output_bytes(4096).start().unwrap();
-    let (mut results, t) = (pipeline.results().unwrap(), pipeline.input("t").unwrap());
+    let (results, t) = (pipeline.results().unwrap(), pipeline.input("t").unwrap());
     thread::scope(|scope| {
         scope.spawn(|| (0..3000).for_each(|k| t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap()));
-        for k in 0..3000 {
-            assert_eq!(next(&mut results, Instant::now() + TIMEOUT).k, k);
+        let rows = results.flat_map(|batch| batch.unwrap().to_serde::<Total>().unwrap());
+        for (k, (_, row)) in (0..3000).zip(rows) {
+            assert_eq!(row.k, k);
             if k % 300 == 0 {
                 thread::sleep(Duration::from_millis(20));
             }
