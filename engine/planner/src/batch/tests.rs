@@ -68,7 +68,7 @@ fn files_are_joined_grouped_and_sorted() {
 
 #[test]
 fn all_nans_are_equal_and_sort_last() {
-    let dir = folder(&[("a.csv", "x\n1.5e0\n-2.5e0\n0e0\n")]);
+    let dir = folder(&[("a.csv", "x\n1.5\n-2.5\n0.0\n")]);
     let rows = "(SELECT x, CASE WHEN x < 0 THEN -CAST('NaN' AS DOUBLE) ELSE x END AS y FROM '@/a.csv')";
     assert_eq!(ask(dir.path(), &format!("SELECT y, y > 1 FROM {rows} ORDER BY y")).unwrap(), "0.0|false\n1.5|true\nNaN|true\n");
     assert_eq!(ask(dir.path(), &format!("SELECT count(*) FILTER (WHERE y = -y) FROM {rows}")).unwrap(), "2\n");
