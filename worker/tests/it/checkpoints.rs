@@ -137,7 +137,9 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
     const LINES: usize = 500_000;
     let folder = tempfile::tempdir().unwrap();
     let (input, directory) = (folder.path().join("in.csv"), folder.path().join("checkpoints").display().to_string());
-    let write = |last: &str| std::fs::write(&input, "bad\n".to_owned() + &"1\n".repeat(LINES) + last).unwrap();
+    // The cut is far behind the zero, so that no checkpoint covers it with the text that the reader has decoded.
+    let rows = "1\n".repeat(LINES);
+    let write = |last: &str| std::fs::write(&input, format!("bad\n{rows}0\n{rows}{last}")).unwrap();
     let sql = |options: &str| {
         format!(
             "SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '10 ms';
@@ -149,11 +151,11 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
         )
     };
     let start = |options: &str| {
-        let arguments = ["run", "-", "--cores", "1", "--checkpoint-dir", &directory, "--query", "SELECT total FROM v"];
+        let arguments = ["run", "-", "--cores", "1", "--checkpoint-dir", &directory];
         crate::tiderace_with(&arguments, &sql(options))
     };
-    // Because of `strict`, the division stops the job at the last line, so each of its checkpoints has unread rows.
-    write("0\n");
+    // Because of `strict`, the division stops the job at the zero, so each of its checkpoints has unread rows.
+    write("1\n");
     let deadline = Instant::now() + PATIENCE;
     while newest(folder.path()) == 0 {
         let stopped = start("");
@@ -163,6 +165,6 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
     let refused = start("");
     assert!(refused.exit != 0 && refused.notes.contains("unread rows may be lost"), "{}", refused.notes);
     let resumed = start(", 'source.allow-shorter-files' = 'true'");
-    assert!(resumed.exit == 0 && resumed.rows.contains(&LINES.to_string()), "{}{}", resumed.rows, resumed.notes);
+    assert!(resumed.exit == 3 && resumed.notes.contains("TR-2002"), "{}", resumed.notes);
     assert!(resumed.notes.contains("its unread part is read as it is now"), "{}", resumed.notes);
 }
