@@ -346,6 +346,7 @@ impl Exchange {
                                 self.gather_for(edge, to, part, inboxes)?;
                             }
                         }
+                        self.scatter.reclaim(rows);
                         Ok(())
                     }
                 }

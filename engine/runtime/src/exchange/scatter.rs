@@ -71,6 +71,7 @@ pub struct Scatter {
     destinations: Vec<u16>,
     counts: Vec<u32>,
     next: Vec<u32>,
+    rows: Vec<u32>,
 }
 
 /// Where the rows of a batch go.
@@ -98,9 +99,21 @@ impl Scatter {
         }
     }
 
-    fn select_per_core(&self, cores: usize) -> Scattered {
+    /// Takes back the row numbers of [`Scattered::Parts`], to reuse their memory.
+    pub(crate) fn reclaim(&mut self, rows: ScalarBuffer<u32>) {
+        self.rows = rows.into_inner().into_vec().unwrap_or_default();
+    }
+
+    /// A buffer of `len` arbitrary numbers.
+    fn take_rows(&mut self, len: usize) -> Vec<u32> {
+        let mut rows = std::mem::take(&mut self.rows);
+        rows.resize(len, 0);
+        rows
+    }
+
+    fn select_per_core(&mut self, cores: usize) -> Scattered {
         // Branch-free: every row is written, and overwritten unless it is selected. Hence one spare slot.
-        let mut rows = vec![0u32; self.destinations.len() + 1];
+        let mut rows = self.take_rows(self.destinations.len() + 1);
         let (mut starts, mut end) = (vec![0; cores + 1], 0);
         for core in 0..cores {
             for (row, to) in self.destinations.iter().enumerate() {
@@ -128,7 +141,7 @@ impl Scatter {
         self.next.clear();
         self.next.extend_from_slice(&starts);
         starts.push(sum);
-        let mut rows = vec![0u32; self.destinations.len()];
+        let mut rows = self.take_rows(self.destinations.len());
         for (row, to) in self.destinations.iter().enumerate() {
             let at = &mut self.next[*to as usize];
             rows[*at as usize] = row as u32;
@@ -176,7 +189,10 @@ mod tests {
         fn groups_are_a_permutation_in_stable_order(hashes in prop::collection::vec(any::<u64>(), 0..300), cores in 1usize..9) {
             let map = VnodeMap::even(256, cores);
             let owner = |row: usize| key::owner(key::vnode(hashes[row], 256), 256, cores).0 as usize;
-            match Scatter::default().group(&hashes, &map) {
+            let mut scatter = Scatter::default();
+            scatter.reclaim(vec![7; 150].into());
+            prop_assert_eq!(scatter.rows.len(), 150);
+            match scatter.group(&hashes, &map) {
                 Scattered::Whole(core) => prop_assert!((0..hashes.len()).all(|row| owner(row) == core)),
                 Scattered::Parts(rows, starts) => {
                     prop_assert_eq!(starts.len(), cores + 1);
