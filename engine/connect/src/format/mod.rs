@@ -285,6 +285,8 @@ pub struct Decoded {
 pub trait Decoder: Send {
     /// Starts a file. `origin` is its name in messages.
     fn begin(&mut self, origin: &str);
+    /// Splits the file that was just begun into records as release 0.1 did, because a position that it wrote counts them.
+    fn keep_old_record_boundaries(&mut self) {}
     /// Takes the next bytes of the file; records may be cut anywhere.
     fn push(&mut self, block: &[u8]);
     /// Ends the file and its last record.

@@ -106,6 +106,10 @@ impl Decoder for Recoded {
         self.inner.begin(origin);
     }
 
+    fn keep_old_record_boundaries(&mut self) {
+        self.inner.keep_old_record_boundaries();
+    }
+
     fn push(&mut self, block: &[u8]) {
         match self.state {
             State::Begun if self.head.is_empty() && block.len() >= HEAD_BYTES => self.start(block),

@@ -7,6 +7,7 @@ pub(crate) mod cut;
 mod encode;
 pub(crate) mod header;
 mod options;
+mod stray_quotes;
 mod vector;
 
 use std::collections::HashSet;
@@ -23,6 +24,7 @@ use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use cut::{Cell, Cut, Marks};
 use header::{DELIMITERS, HeaderNames};
+use stray_quotes::Lines;
 use vector::{Index, Indexer};
 
 pub use encode::CsvEncoder;
@@ -76,6 +78,8 @@ pub struct CsvDecoder {
     is_file: bool,
     /// Whether the start of the current file's records was found.
     has_begun: bool,
+    /// See [`Decoder::keep_old_record_boundaries`].
+    has_old_boundaries: bool,
     /// The next record is skipped.
     skips_next: bool,
     /// Inside a line that is too long; its start is in `long_line`.
@@ -122,6 +126,7 @@ impl CsvDecoder {
             line: 1,
             is_file: true,
             has_begun: false,
+            has_old_boundaries: false,
             skips_next: false,
             is_skipping: false,
             long_line: Vec::new(),
@@ -382,13 +387,18 @@ impl CsvDecoder {
         if self.is_file && bad.code == Code::FieldType && self.has_blank_cell(index, at) {
             bad.message.push_str("; if the line is a title or a total, remove it from the file");
         }
-        let is_misread = has_newlines && matches!(bad.code, Code::MissingField | Code::ExtraField);
+        let is_misread =
+            has_newlines && matches!(bad.code, Code::MissingField | Code::ExtraField) && self.lines_of(record) == Lines::Records;
         let shown = match memchr::memchr(b'\n', record) {
             Some(end) if is_misread => trim_end(&record[..end]),
             _ => record,
         };
         self.reject(bad.code, bad.message, shown);
         !is_misread
+    }
+
+    fn lines_of(&self, record: &[u8]) -> Lines {
+        if self.has_old_boundaries { Lines::Records } else { Lines::of(record, self.marks.delimiter, self.targets.len()) }
     }
 
     fn row(&mut self, index: &Index<'_>, at: usize, record: &str, has_newlines: bool) -> Decode<()> {
@@ -463,7 +473,8 @@ impl CsvDecoder {
     /// Checks a record that ends before the last column.
     fn check_missing(&self, buffer: &[u8], record: &str, has_newlines: bool) -> Decode<()> {
         let policy = self.reading.fails_on_missing;
-        if policy == Some(false) && !has_newlines {
+        let lines = if has_newlines { self.lines_of(record.as_bytes()) } else { Lines::Text };
+        if policy == Some(false) && lines != Lines::Records {
             return Ok(());
         }
         let mut cells = Vec::new();
@@ -481,8 +492,16 @@ impl CsvDecoder {
                 }
             }
         }
-        if has_newlines || policy == Some(true) {
+        if lines == Lines::Records || policy == Some(true) {
             return flaw(Code::MissingField, self.counts());
+        }
+        if lines == Lines::Mixed {
+            let hint =
+                "remove the stray quotes, or set 'csv.fail-on-missing-columns' = 'false' to fill missing columns with NULL";
+            return flaw(
+                Code::MissingField,
+                format!("{}, and a quoted cell has lines that look like records: {hint}", self.counts()),
+            );
         }
         match self.cells[..] {
             [lone] if !self.is_file && self.is_text(&buffer[lone.start..lone.end]) => flaw(Code::MissingField, self.counts()),
@@ -568,7 +587,12 @@ impl Decoder for CsvDecoder {
         debug_assert!(self.buffer.is_empty(), "the file before was ended");
         origin.clone_into(&mut self.origin);
         (self.line, self.has_begun, self.bad_header, self.is_spaced) = (1, false, None, false);
+        self.has_old_boundaries = false;
         self.bare.clear();
+    }
+
+    fn keep_old_record_boundaries(&mut self) {
+        self.has_old_boundaries = true;
     }
 
     fn push(&mut self, block: &[u8]) {

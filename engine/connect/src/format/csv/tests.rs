@@ -74,6 +74,26 @@ fn a_stray_quote_costs_its_line_only() {
 }
 
 #[test]
+fn a_line_inside_a_quoted_cell_becomes_a_row_only_between_stray_quotes() {
+    let mut fields = schema().fields().to_vec();
+    fields.push(Arc::new(Field::new("note", DataType::Utf8View, true)));
+    let schema = Arc::new(Schema::new(fields));
+    for (record, expected, rejected) in [
+        ("1,\"two\nlines\"", vec![1, 9], 0),
+        ("1,\"a\n2,b,c\nd\"", vec![9], 1),
+        ("1,\"a\n2,b,c\"", vec![9], 1),
+        ("1,\"a\n2,b,c\nd\",e,f", vec![9], 1),
+        ("1,\"a,x\r\n\r\n2,b,c\r\n3,d,12\"", vec![2, 3, 9], 1),
+    ] {
+        let input = format!("{record}\n9,y,z\n");
+        let decoded = decode(&schema, options(), input.as_bytes(), &[]);
+        let ids: Vec<_> = rows(&decoded).into_iter().filter_map(|(id, _)| id).collect();
+        assert_eq!((ids, decoded.rejected.len()), (expected, rejected), "{record}");
+        assert_eq!(decoded.lines.last(), Some(&(input.lines().count() as i64)));
+    }
+}
+
+#[test]
 fn headers_name_columns_in_each_file() {
     let options = CsvOptions { header: true, ..options() };
     let decoded = decode(&schema(), options, b"S,other,I\r\na,x,1\r\nb,y,2", &[1, 2, 3]);

@@ -128,6 +128,11 @@ pub struct Skip {
 }
 
 impl Skip {
+    /// Whether 0.1 began to read the split.
+    pub fn has_old_counts(&self) -> bool {
+        !self.old.is_none()
+    }
+
     /// Drops already delivered records from `decoded`, and decrements the counts.
     pub fn apply(&mut self, mut decoded: Decoded) -> Decoded {
         if let Some(last) = self.last_line {

@@ -345,6 +345,9 @@ impl Reader {
         };
         decoder.begin(&path.display().to_string());
         let (skip, decoded) = (std::mem::take(self.positions.skip(id)), Box::default());
+        if skip.has_old_counts() {
+            decoder.keep_old_record_boundaries();
+        }
         let file =
             OpenFile { id, file: split.file, skip, retraction: None, content, content_bytes: 0, decoded, compression, decoder };
         self.current = Some(Current::Text(file));

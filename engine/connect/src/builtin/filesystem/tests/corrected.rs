@@ -254,3 +254,13 @@ fn a_rewritten_parquet_file_is_read_whole_or_refused() {
         job.ends_with(0..30);
     }
 }
+
+#[test]
+fn a_position_of_0_1_counts_the_lines_of_a_short_record_as_that_release_did() {
+    for mut job in Job::both(CSV, "a.csv", b"0,a,1\n7,\"b\nc\"\n1,d,1\n2,e,1\n") {
+        // It had read one row, and rejected both lines of the next record.
+        let split = job.checkpoint.values_mut().find(|entry| entry.get("rows").is_some()).unwrap();
+        (split["rows"], split["rejected"]) = (1.into(), 2.into());
+        job.ends_with(1..3);
+    }
+}
