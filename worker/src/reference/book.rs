@@ -69,6 +69,7 @@ const SUMMARY: &str = "\
   - [Restoring](design/restore.md)
   - [Object stores](design/object-stores.md)
   - [Kafka](design/kafka.md)
+  - [Decoding JSON and CSV](design/text-decoders.md)
   - [Formats with a schema](design/schemas.md)
   - [PostgreSQL](design/postgres.md)
   - [Fencing](design/fencing.md)

@@ -159,7 +159,7 @@ impl<D: LineDecoder> LineFramer<D> {
     }
 
     fn whole_lines(&mut self, block: &[u8]) {
-        let text = std::str::from_utf8(block).ok();
+        let text = as_text(block);
         let mut start = 0;
         for end in memchr::memchr_iter(b'\n', block) {
             self.line(&block[start..end], text.map(|t| &t[start..end]));
@@ -168,7 +168,7 @@ impl<D: LineDecoder> LineFramer<D> {
     }
 }
 
-/// Like `from_utf8`, which is slower on a short ASCII text.
+/// Like `from_utf8`, which is slower on ASCII.
 #[allow(unsafe_code, reason = "skips a second check")]
 #[inline]
 fn as_text(bytes: &[u8]) -> Option<&str> {

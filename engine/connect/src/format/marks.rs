@@ -37,21 +37,26 @@ pub struct Marks<'a>(&'a [u64]);
 
 impl Marker {
     /// Marks nothing in a text of under 64 bytes, or on a CPU without the instructions.
-    #[inline]
+    #[inline(always)]
     pub fn mark(&mut self, bytes: &[u8], set: impl ByteSet) -> Marks<'_> {
-        self.0.clear();
-        mark(bytes, set, &mut self.0);
-        Marks(&self.0)
+        let words = bytes.len() / BLOCK_BYTES + 3;
+        if self.0.len() < words {
+            self.0.resize(words, 0);
+        }
+        let marks = &mut self.0[..words];
+        if mark(bytes, set, marks) { Marks(marks) } else { Marks::default() }
     }
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-fn mark(_bytes: &[u8], _set: impl ByteSet, _marks: &mut Vec<u64>) {}
+fn mark(_bytes: &[u8], _set: impl ByteSet, _marks: &mut [u64]) -> bool {
+    false
+}
 
 #[cfg(target_arch = "x86_64")]
 #[allow(unsafe_code, reason = "vector instructions")]
 #[inline]
-fn mark(bytes: &[u8], set: impl ByteSet, marks: &mut Vec<u64>) {
+fn mark(bytes: &[u8], set: impl ByteSet, marks: &mut [u64]) -> bool {
     use std::arch::x86_64::*;
 
     #[target_feature(enable = "avx2")]
@@ -70,21 +75,19 @@ fn mark(bytes: &[u8], set: impl ByteSet, marks: &mut Vec<u64>) {
     }
 
     #[target_feature(enable = "avx2")]
-    fn of_text(bytes: &[u8], last: &[u8; BLOCK_BYTES], set: impl ByteSet, marks: &mut Vec<u64>) {
+    fn of_text(bytes: &[u8], last: &[u8; BLOCK_BYTES], set: impl ByteSet, marks: &mut [u64]) {
         let (blocks, rest) = bytes.as_chunks();
-        marks.resize(blocks.len() + 3, u64::MAX);
         for (block, mark) in blocks.iter().zip(marks.iter_mut()) {
             *mark = of_block(block, set);
         }
-        marks[blocks.len()] = of_block(last, set) >> 1 >> (63 - rest.len()) | u64::MAX << rest.len();
+        let end = of_block(last, set) >> 1 >> (63 - rest.len()) | u64::MAX << rest.len();
+        marks[blocks.len()..][..3].copy_from_slice(&[end, u64::MAX, u64::MAX]);
     }
 
-    if let Some(last) = bytes.last_chunk()
-        && is_x86_feature_detected!("avx2")
-    {
-        // SAFETY: the CPU has AVX2.
-        unsafe { of_text(bytes, last, set, marks) }
-    }
+    let Some(last) = bytes.last_chunk().filter(|_| is_x86_feature_detected!("avx2")) else { return false };
+    // SAFETY: the CPU has AVX2.
+    unsafe { of_text(bytes, last, set, marks) };
+    true
 }
 
 impl Marks<'_> {

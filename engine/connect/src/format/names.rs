@@ -21,20 +21,46 @@ struct Entry {
     target: Target,
     /// The entry that came after this one last time.
     next: u32,
-    /// The bytes of `"name":` and their mask, if they are at most 16 and JSON escapes none.
-    member: Option<(u128, u128)>,
+    /// The JSON that came after this field's value last time.
+    lead: Lead,
 }
 
-fn as_member(name: &str) -> Option<(u128, u128)> {
-    let (text, mut bytes) = (format!("\"{name}\":"), [0; 16]);
-    bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
-    let is_plain = name.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
-    is_plain.then(|| (u128::from_le_bytes(bytes), u128::MAX >> (128 - 8 * text.len())))
+/// The JSON from the end of a value, or from the start of an object, to the next value: `, "name": `.
+#[derive(Clone, Copy)]
+pub(crate) struct Lead {
+    bytes: [u8; Self::BYTES_MAX],
+    masks: [u128; 2],
+    len: u32,
+    /// Of the field that it names.
+    pub place: Place,
+    pub target: Target,
+}
+
+impl Lead {
+    /// Longer ones aren't predicted.
+    const BYTES_MAX: usize = 32;
+    /// Matches no text, as its bytes have bits outside its masks.
+    const NONE: Self = Self { bytes: [0xFF; Self::BYTES_MAX], masks: [0; 2], len: 1, place: Place(0), target: Target::Extra };
+
+    #[inline(always)]
+    pub fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    #[inline(always)]
+    fn starts(&self, json: &[u8]) -> bool {
+        let Some(start) = json.first_chunk::<{ Self::BYTES_MAX }>() else {
+            return json.first() == Some(&self.bytes[0]) && json.starts_with(&self.bytes[..self.len()]);
+        };
+        let (found, expected) = (start.as_chunks().0, self.bytes.as_chunks().0);
+        u128::from_le_bytes(found[0]) & self.masks[0] == u128::from_le_bytes(expected[0])
+            && (self.len <= 16 || u128::from_le_bytes(found[1]) & self.masks[1] == u128::from_le_bytes(expected[1]))
+    }
 }
 
 /// Looks names up: exactly, else ignoring case, else with blanks and `-` as `_`.
 pub struct NameTable {
-    /// Entry 0 stands for the start of a record. Bounded by [`NameTable::NAMES_MAX`].
+    /// Entry 0 stands for the start of a record, and entry 1 for a name that isn't cached. Bounded by [`NameTable::NAMES_MAX`].
     entries: Vec<Entry>,
     by_name: HashMap<Box<str>, u32, FixedState>,
     /// All names of the table, with their column if it is built.
@@ -42,8 +68,12 @@ pub struct NameTable {
 }
 
 /// The position in a record: the entry of its last field.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place(u32);
+
+impl Place {
+    const UNCACHED: Self = Self(1);
+}
 
 impl NameTable {
     /// The maximum number of cached names. Others take the slow path, so that data can't fill memory with names.
@@ -54,8 +84,8 @@ impl NameTable {
         let built: Vec<&str> = built.collect();
         let mut all: Vec<(String, Option<usize>)> = built.iter().enumerate().map(|(i, n)| ((*n).to_owned(), Some(i))).collect();
         all.extend(declared.filter(|n| !built.contains(n)).map(|n| (n.to_owned(), None)));
-        let start = Entry { name: "".into(), target: Target::Extra, next: 0, member: None };
-        Self { entries: vec![start], by_name: HashMap::with_hasher(FixedState::default()), declared: all }
+        let unnamed = || Entry { name: "".into(), target: Target::Extra, next: 0, lead: Lead::NONE };
+        Self { entries: vec![unnamed(), unnamed()], by_name: HashMap::with_hasher(FixedState::default()), declared: all }
     }
 
     /// The declared name of the column that `name` matches; `name` itself when the table has no such column.
@@ -71,14 +101,27 @@ impl NameTable {
         self.declared.iter().any(|(n, _)| n == name)
     }
 
-    /// As [`Self::find`], if `json` begins with the member that followed `place` last time. One comparison, and no scan.
-    #[inline]
-    pub(crate) fn expected_member(&self, place: &mut Place, json: &[u8; 16]) -> Option<(&str, Target)> {
-        let next = self.entries[place.0 as usize].next;
-        let guess = &self.entries[next as usize];
-        guess.member.filter(|(bytes, mask)| u128::from_le_bytes(*json) & mask == *bytes)?;
-        *place = Place(next);
-        Some((&guess.name, guess.target))
+    /// What followed `place` last time, if `json` begins with it. One comparison, and no scan.
+    #[inline(always)]
+    pub(crate) fn expected(&self, place: Place, json: &[u8]) -> Option<&Lead> {
+        let lead = &self.entries[place.0 as usize].lead;
+        lead.starts(json).then_some(lead)
+    }
+
+    /// Remembers that `json` led from one place to the next.
+    pub(crate) fn expect(&mut self, from: Place, to: Place, json: &str) {
+        if to != Place::UNCACHED && json.len() <= Lead::BYTES_MAX {
+            let (len, target) = (json.len(), self.entries[to.0 as usize].target);
+            let mut lead = Lead { bytes: [0; Lead::BYTES_MAX], len: len as u32, place: to, target, ..Lead::NONE };
+            lead.bytes[..len].copy_from_slice(json.as_bytes());
+            lead.masks = [len.min(16), len.saturating_sub(16)].map(|bytes| u128::MAX.unbounded_shr(128 - 8 * bytes as u32));
+            self.entries[from.0 as usize].lead = lead;
+        }
+    }
+
+    /// The name of the field at `place`, as the record spells it.
+    pub(crate) fn name(&self, place: Place) -> &str {
+        &self.entries[place.0 as usize].name
     }
 
     /// Looks up `name`, the field after `place`.
@@ -96,10 +139,11 @@ impl NameTable {
             None => {
                 let target = self.resolve(name);
                 if self.entries.len() >= Self::NAMES_MAX {
+                    *place = Place::UNCACHED;
                     return target;
                 }
                 let index = self.entries.len() as u32;
-                self.entries.push(Entry { name: name.into(), target, next: 0, member: as_member(name) });
+                self.entries.push(Entry { name: name.into(), target, next: 0, lead: Lead::NONE });
                 self.by_name.insert(name.into(), index);
                 index
             }

@@ -3,8 +3,9 @@
 use arrow::datatypes::SchemaRef;
 
 use super::JsonOptions;
+use super::expected::{self, Progress};
 use super::lenient::{self, relaxed};
-use super::scan::Scanner;
+use super::scan::{Scanner, check_depth};
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use crate::format::IS_RECORD;
@@ -103,52 +104,29 @@ impl ValueReader {
         rows: usize,
         depth: usize,
     ) -> Decode<()> {
-        let mut is_first = scanner.open(b'{', depth)?;
-        let mut place = Place::default();
-        let mut filled = 0;
-        while scanner.next_item(b'}', &mut is_first)? {
-            scanner.peek();
-            let (name, target) = match scanner.expected_name(names, &mut place) {
-                Some(found) => found,
-                None => {
-                    let name = scanner.name(&mut self.scratch)?;
-                    (name, names.find(&mut place, name))
-                }
+        check_depth(depth)?;
+        let mut progress = Progress::default();
+        loop {
+            let target = match expected::members::<ENCODED>(scanner, columns, names, rows, &mut progress) {
+                Some(target) => target,
+                None if progress.place != Place::default() && scanner.take_directly(b'}') => break,
+                None => match self.next_member(scanner, names, &mut progress.place, depth)? {
+                    Some(target) => target,
+                    None => break,
+                },
             };
-            match target {
-                Target::Column(index) => {
-                    let column = &mut columns[index];
-                    if column.len() > rows {
-                        let column = column.field.name();
-                        return flaw(
-                            Code::BadRecord,
-                            match name == column {
-                                true => format!("field '{name}' occurs twice"),
-                                false => format!("field '{name}' and another field both match column '{column}'"),
-                            },
-                        );
-                    }
-                    filled += 1;
-                    if ENCODED && column.wire != Wire::Plain || !self.common_value(scanner, column) {
-                        self.value::<ENCODED>(scanner, column, depth + 1)?;
-                    }
-                }
-                Target::Ambiguous => {
-                    let name: String = name.chars().take(80).collect();
-                    return flaw(Code::BadRecord, format!("field '{name}' matches several columns that differ only in case"));
-                }
-                Target::Extra if self.options.fail_on_unknown_field => {
-                    self.saw_schema |= depth == 0 && matches!(name, "schema" | "payload");
-                    let name: String = name.chars().take(80).collect();
-                    return flaw(Code::ExtraField, format!("the table has no column for field '{name}'"));
-                }
-                Target::Unneeded | Target::Extra => {
-                    self.saw_schema |= depth == 0 && target == Target::Extra && name == "schema";
-                    scanner.discard(depth + 1, &mut self.scratch)?;
-                }
+            let Target::Column(index) = target else {
+                scanner.skip(depth + 1, &mut self.scratch)?;
+                continue;
+            };
+            let column = &mut columns[index];
+            if column.len() > rows {
+                return repeated(names.name(progress.place), column);
             }
+            progress.filled += 1;
+            self.value::<ENCODED>(scanner, column, depth + 1)?;
         }
-        if filled < columns.len() {
+        if progress.filled < columns.len() {
             for column in columns.iter_mut().filter(|c| c.len() == rows) {
                 if !column.field.is_nullable() || self.options.fail_on_missing_field {
                     return flaw(Code::MissingField, format!("field '{}' is missing", column.field.name()));
@@ -159,23 +137,38 @@ impl ValueReader {
         Ok(())
     }
 
-    /// Reads a short integer or a valid string into a column of that type; otherwise returns false and consumes nothing.
-    /// `try_value` repeats these cases, because calling this from there is slower.
-    #[inline(always)]
-    fn common_value(&mut self, scanner: &mut Scanner<'_>, column: &mut Column) -> bool {
-        let start = scanner.place();
-        let read = match &mut column.kind {
-            Kind::I64(b) => scanner.short_integer().map(|value| b.append_value(value)),
-            Kind::I32(b) => scanner.short_integer().and_then(|value| value.try_into().ok()).map(|value| b.append_value(value)),
-            Kind::Text(b) if scanner.peek() == Some(b'"') => {
-                scanner.string(&mut self.scratch).ok().map(|text| b.append_value(text))
-            }
-            _ => None,
-        };
-        if read.is_none() {
-            scanner.rewind(start);
+    /// Goes to the value of a member that wasn't expected, and expects it next time; `None` at the object's end.
+    fn next_member(
+        &mut self,
+        scanner: &mut Scanner<'_>,
+        names: &mut NameTable,
+        place: &mut Place,
+        depth: usize,
+    ) -> Decode<Option<Target>> {
+        let (start, from) = (scanner.place(), *place);
+        let mut is_first = from == Place::default() && scanner.open(b'{', depth)?;
+        if !scanner.next_item(b'}', &mut is_first)? {
+            return Ok(None);
         }
-        read.is_some()
+        let name = scanner.name(&mut self.scratch)?;
+        let target = names.find(place, name);
+        match target {
+            Target::Ambiguous => {
+                let name: String = name.chars().take(80).collect();
+                return flaw(Code::BadRecord, format!("field '{name}' matches several columns that differ only in case"));
+            }
+            Target::Extra if self.options.fail_on_unknown_field => {
+                self.saw_schema |= depth == 0 && matches!(name, "schema" | "payload");
+                let name: String = name.chars().take(80).collect();
+                return flaw(Code::ExtraField, format!("the table has no column for field '{name}'"));
+            }
+            Target::Extra if depth == 0 && name == "schema" => self.saw_schema = true,
+            Target::Column(_) | Target::Unneeded | Target::Extra => {
+                scanner.peek();
+                names.expect(from, *place, scanner.since(start));
+            }
+        }
+        Ok(Some(target))
     }
 
     /// Reads one value into one slot of `column`; filler after an error.
@@ -317,6 +310,18 @@ impl ValueReader {
         }
         Ok(())
     }
+}
+
+/// The error for a second field of a column. `name` is empty if it wasn't cached.
+#[cold]
+fn repeated(name: &str, column: &Column) -> Decode<()> {
+    let column = column.field.name();
+    let message = match name {
+        "" => format!("two fields match column '{column}'"),
+        _ if name == column => format!("field '{name}' occurs twice"),
+        _ => format!("field '{name}' and another field both match column '{column}'"),
+    };
+    flaw(Code::BadRecord, message)
 }
 
 /// JSON lines: one row per record.
@@ -710,8 +715,56 @@ mod tests {
         })
     }
 
+    /// Objects with few different names, of which some are invalid.
+    fn similar_record() -> impl Strategy<Value = String> {
+        let integer = prop_oneof![12 => "-?[1-9][0-9]{0,8}", 4 => "-?[1-9][0-9]{6,19}", 1 => "-?[0-9]{0,2}(\\.5|e1| )?"];
+        let string = prop_oneof![12 => r#""[aé]{0,70}""#, 3 => r#""([aé]{0,40}(\\["\\nx]|\\u00e9|\\ud800|\x1f)){1,2}""#];
+        let any = prop_oneof![4 => integer.clone(), 4 => string.clone(), 1 => r#"null|true|\[1\]| 1|\{"i":1\}|"a"#];
+        let member = prop_oneof![
+            3 => (r#""[in]":"#, integer).prop_map(|(name, value)| name + &value),
+            2 => (r#""s":"#, string).prop_map(|(name, value)| name + &value),
+            1 => r#""r":\{("i":1,?){0,2}\}"#,
+            4 => (r#""(x|x|x|x|I|s|schema|\\u0069|a_rather_long_name_[12]|a_name_that_is_too_long_to_expect)": ?"#, any).prop_map(|(name, value)| name + &value),
+        ];
+        let separator = prop_oneof![20 => Just(","), 4 => Just(", "), 1 => Just("{")];
+        (prop::collection::vec(member, 0..4), separator)
+            .prop_map(|(members, separator)| format!("{{{}}}", members.join(separator)))
+    }
+
+    #[test]
+    fn the_members_of_a_second_record_are_expected() {
+        let table = schema(vec![nullable("i", DataType::Int64), nullable("s", DataType::Utf8View)]);
+        let record = r#"{"i": -1234567890, "other": "a\n", "s": "text", "n": 0}"#;
+        let mut reader = RecordReader::new(&table, &table, JsonOptions::default()).unwrap();
+        reader.record(record).unwrap();
+        let (mut scanner, mut progress) = (Scanner::new(record), Progress::default());
+        let pending = expected::members::<false>(&mut scanner, &mut reader.fields.columns, &reader.names, 1, &mut progress);
+        assert_eq!((pending, progress.filled, scanner.place()), (None, 2, record.len() - 1));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
+        /// A new decoder expects no member, so it takes only the general path.
+        #[test]
+        fn earlier_records_do_not_change_how_a_record_is_read(
+            records in prop::collection::vec(similar_record(), 1..40),
+            fail_on_unknown_field: bool,
+        ) {
+            let inner = DataType::Struct(vec![nullable("i", DataType::Int64)].into());
+            let fields = [("i", DataType::Int64), ("n", DataType::Int32), ("s", DataType::Utf8View), ("r", inner)];
+            let table = schema(fields.map(|(name, data_type)| nullable(name, data_type)).to_vec());
+            let options = JsonOptions { fail_on_unknown_field, ..JsonOptions::default() };
+            let reader = || RecordReader::new(&table, &table, options).unwrap();
+            let read = |reader: &mut RecordReader, record: &str| {
+                let result = reader.record(record).inspect_err(|_| reader.fields().kill_from(0));
+                (result, reader.fields().finish().unwrap(), std::mem::take(&mut reader.values.saw_schema))
+            };
+            let mut experienced = reader();
+            for record in records.iter().flat_map(|record| [record, record]) {
+                prop_assert_eq!(read(&mut experienced, record), read(&mut reader(), record), "{}", record);
+            }
+        }
+
         #[test]
         fn batches_equal_those_of_arrow_json(
             records in prop::collection::vec(oracle_record(), 1..20),

@@ -3,6 +3,7 @@
 mod decode;
 mod encode;
 mod encoded;
+mod expected;
 mod frame;
 mod lenient;
 mod scan;

@@ -7,7 +7,6 @@ use super::specials::{self, Specials};
 use crate::error::Code;
 use crate::format::columns::{Decode, flaw};
 use crate::format::marks::{Marker, Marks};
-use crate::format::names::{NameTable, Place, Target};
 
 /// The deepest nesting of arrays and objects.
 pub const DEPTH_MAX: usize = 127;
@@ -20,12 +19,10 @@ pub struct Scanner<'a> {
     at: usize,
 }
 
-const POWERS_OF_TEN: [u64; 9] = [1, 10, 100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 100_000_000];
-
-/// How many digits these bytes begin with, and their value. Takes no branch, as the lengths of numbers are hard to predict.
+/// How many digits eight bytes begin with, and their value. Takes no branch, as the lengths of numbers are hard to predict.
 #[inline(always)]
-fn leading_digits(bytes: &[u8]) -> (usize, u64) {
-    let word = bytes.first_chunk().map_or(0, |word| u64::from_le_bytes(*word)) ^ 0x3030_3030_3030_3030;
+pub(super) fn leading_digits(word: u64) -> (usize, u64) {
+    let word = word ^ 0x3030_3030_3030_3030;
     // A carry only reaches bytes after the first that is no digit.
     let others = (word.wrapping_add(0x7676_7676_7676_7676) | word) & 0x8080_8080_8080_8080;
     let count = others.trailing_zeros() / 8;
@@ -33,6 +30,31 @@ fn leading_digits(bytes: &[u8]) -> (usize, u64) {
     let pairs = (digits.wrapping_mul(10 << 8 | 1) >> 8) & 0x00ff_00ff_00ff_00ff;
     let fours = (pairs.wrapping_mul(100 << 16 | 1) >> 16) & 0x0000_ffff_0000_ffff;
     (count as usize, fours.wrapping_mul(10_000 << 32 | 1) >> 32)
+}
+
+/// What a backslash and this byte stand for, if they are a whole escape sequence. A table takes no branch.
+#[inline(always)]
+pub(super) fn unescaped(byte: u8) -> Option<u8> {
+    const TABLE: [u8; 256] = {
+        let (escaped, plain) = (b"\"\\/bfnrt", b"\"\\/\x08\x0c\n\r\t");
+        let (mut table, mut at) = ([0; 256], 0);
+        while at < escaped.len() {
+            table[escaped[at] as usize] = plain[at];
+            at += 1;
+        }
+        table
+    };
+    let plain = TABLE[usize::from(byte)];
+    (plain != 0).then_some(plain)
+}
+
+/// Refuses an array or object that opens at this depth, if that is too deep.
+#[inline]
+pub(super) fn check_depth(depth: usize) -> Decode<()> {
+    if depth >= DEPTH_MAX {
+        return flaw(Code::BadRecord, format!("arrays and objects are nested more than {DEPTH_MAX} levels deep"));
+    }
+    Ok(())
 }
 
 impl<'a> Scanner<'a> {
@@ -43,7 +65,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Like `new`, and faster if all of `text` will be read.
-    #[inline]
+    #[inline(always)]
     pub(super) fn marked(text: &'a str, marker: &'a mut Marker) -> Self {
         Self { marks: marker.mark(text.as_bytes(), Specials), ..Self::new(text) }
     }
@@ -53,8 +75,14 @@ impl<'a> Scanner<'a> {
         self.at
     }
 
-    /// Goes back to an earlier [`Self::place`].
-    pub(super) fn rewind(&mut self, place: usize) {
+    /// The text, its marks, and the [`Self::place`].
+    #[inline(always)]
+    pub(super) fn parts(&self) -> (&'a str, Marks<'a>, usize) {
+        (self.text, self.marks, self.at)
+    }
+
+    /// Goes to another [`Self::place`].
+    pub(super) fn move_to(&mut self, place: usize) {
         self.at = place;
     }
 
@@ -85,6 +113,14 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub fn take(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Like `take`, but skips no white space.
+    #[inline]
+    pub(super) fn take_directly(&mut self, byte: u8) -> bool {
+        let is_next = self.bytes.get(self.at) == Some(&byte);
         self.at += usize::from(is_next);
         is_next
     }
@@ -177,37 +213,27 @@ impl<'a> Scanner<'a> {
     fn escape(&mut self) -> Decode<char> {
         let Some(byte) = self.bytes.get(self.at) else { return self.bad("unterminated string") };
         self.at += 1;
-        Ok(match byte {
-            b'"' => '"',
-            b'\\' => '\\',
-            b'/' => '/',
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
-            b'u' => {
-                let high = self.hex4()?;
-                let code = if (0xD800..0xDC00).contains(&high) {
-                    if !self.bytes[self.at..].starts_with(b"\\u") {
-                        return self.bad("unpaired surrogate");
-                    }
-                    self.at += 2;
-                    let low = self.hex4()?;
-                    if !(0xDC00..0xE000).contains(&low) {
-                        return self.bad("unpaired surrogate");
-                    }
-                    0x1_0000 + ((high - 0xD800) << 10) + (low - 0xDC00)
-                } else {
-                    high
-                };
-                match char::from_u32(code) {
-                    Some(c) => c,
-                    None => return self.bad("unpaired surrogate"),
-                }
+        match unescaped(*byte) {
+            Some(byte) => Ok(byte.into()),
+            None if *byte == b'u' => self.unicode_escape(),
+            None => self.bad("invalid escape sequence"),
+        }
+    }
+
+    fn unicode_escape(&mut self) -> Decode<char> {
+        let mut code = self.hex4()?;
+        if (0xD800..0xDC00).contains(&code) {
+            if !self.bytes[self.at..].starts_with(b"\\u") {
+                return self.bad("unpaired surrogate");
             }
-            _ => return self.bad("invalid escape sequence"),
-        })
+            self.at += 2;
+            let low = self.hex4()?;
+            if !(0xDC00..0xE000).contains(&low) {
+                return self.bad("unpaired surrogate");
+            }
+            code = 0x1_0000 + ((code - 0xD800) << 10) + (low - 0xDC00);
+        }
+        char::from_u32(code).map_or_else(|| self.bad("unpaired surrogate"), Ok)
     }
 
     fn hex4(&mut self) -> Decode<u32> {
@@ -227,12 +253,8 @@ impl<'a> Scanner<'a> {
         let negative = self.bytes.get(self.at) == Some(&b'-');
         let start = self.at + usize::from(negative);
         let (mut at, mut value) = (start, 0i64);
-        if let Some(bytes) = self.bytes.get(start..start + 16) {
-            let (mut count, mut digits) = leading_digits(&bytes[..8]);
-            if count == 8 {
-                let (more, rest) = leading_digits(&bytes[8..]);
-                (count, digits) = (8 + more, digits * POWERS_OF_TEN[more] + rest);
-            }
+        if let Some(word) = self.bytes.get(start..).and_then(|rest| rest.first_chunk()) {
+            let (count, digits) = leading_digits(u64::from_le_bytes(*word));
             (at, value) = (start + count, digits as i64);
         }
         while let Some(digit @ b'0'..=b'9') = self.bytes.get(at) {
@@ -282,15 +304,6 @@ impl<'a> Scanner<'a> {
         self.at - start
     }
 
-    /// Like [`Self::skip`], and faster for strings and integers.
-    #[inline(always)]
-    pub(super) fn discard(&mut self, depth: usize, scratch: &mut String) -> Decode<()> {
-        if self.peek() == Some(b'"') {
-            return self.skip_string();
-        }
-        if self.short_integer().is_some() { Ok(()) } else { self.skip(depth, scratch).map(drop) }
-    }
-
     /// Skips any value and returns its text. `depth`: its nesting depth.
     pub fn skip(&mut self, depth: usize, scratch: &mut String) -> Decode<&'a str> {
         let next = self.peek();
@@ -325,9 +338,7 @@ impl<'a> Scanner<'a> {
     /// Consumes the bracket that opens an array or object; pass the result to [`Self::next_item`].
     #[inline]
     pub fn open(&mut self, bracket: u8, depth: usize) -> Decode<bool> {
-        if depth >= DEPTH_MAX {
-            return flaw(Code::BadRecord, format!("arrays and objects are nested more than {DEPTH_MAX} levels deep"));
-        }
+        check_depth(depth)?;
         debug_assert_eq!(self.bytes.get(self.at), Some(&bracket), "the caller looked");
         self.at += 1;
         Ok(true)
@@ -349,14 +360,6 @@ impl<'a> Scanner<'a> {
             None => self.bad("unexpected end of record"),
             Some(_) => self.bad("',' expected"),
         }
-    }
-
-    /// Consumes the name and colon of the member that `names` expects after `place`, if exactly these bytes are next.
-    #[inline]
-    pub(crate) fn expected_name<'n>(&mut self, names: &'n NameTable, place: &mut Place) -> Option<(&'n str, Target)> {
-        let (name, target) = names.expected_member(place, self.bytes.get(self.at..)?.first_chunk()?)?;
-        self.at += name.len() + 3;
-        Some((name, target))
     }
 
     /// The name of an object's member and the colon after it.
@@ -391,30 +394,8 @@ mod tests {
         let (mut marker, scratch) = (Marker::default(), &mut String::new());
         let (mut plain, mut marked) = (Scanner::new(text), Scanner::marked(text, &mut marker));
         let outcome = plain.skip(0, scratch).and_then(|_| plain.end());
-        assert_eq!(marked.discard(0, scratch).and_then(|()| marked.end()), outcome);
+        assert_eq!(marked.skip(0, scratch).and_then(|_| marked.end()), outcome);
         outcome.is_ok()
-    }
-
-    #[test]
-    fn only_the_very_bytes_of_the_expected_name_are_taken() {
-        let taken = |last: &str, text: &str| {
-            let mut names = NameTable::new([last].into_iter(), [].into_iter());
-            names.find(&mut Place::default(), last);
-            let text = format!("{text:32}");
-            let mut scanner = Scanner::new(&text);
-            scanner.expected_name(&names, &mut Place::default());
-            scanner.place()
-        };
-        assert_eq!((taken("id", r#""id":1"#), taken("thirteen_long", r#""thirteen_long":1"#)), (5, 16));
-        for (last, text) in [
-            ("id", r#""id2":1"#),
-            ("id", r#""id" :1"#),
-            (r#"a"b"#, r#""a"b":1"#),
-            (r"a\n", r#""a\n":1"#),
-            ("fourteen_bytes", r#""fourteen_bytes"1"#),
-        ] {
-            assert_eq!(taken(last, text), 0, "{text}");
-        }
     }
 
     proptest! {
