@@ -19,26 +19,74 @@ use datafusion::logical_expr::{
 
 const NAME: &str = "compared_floats";
 
+/// Functions that test their arguments for equality.
+const COMPARING: &[&str] = &[
+    "nullif",
+    "array_has",
+    "array_has_all",
+    "array_has_any",
+    "array_position",
+    "array_positions",
+    "array_remove",
+    "array_remove_n",
+    "array_remove_all",
+    "array_replace",
+    "array_replace_n",
+    "array_replace_all",
+    "array_distinct",
+    "array_union",
+    "array_intersect",
+    "array_except",
+];
+/// Functions that order their arguments. Either order of the two zeros is right.
+const ORDERING: &[&str] = &["greatest", "least", "array_sort", "array_min", "array_max"];
+
 /// Normalizes the floats that `expr` compares, also inside ARRAYs and ROWs.
 pub(crate) fn normalized(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    expr.transform_up(|part| if compares(&part) { with_normalized_operands(part, schema) } else { Ok(Transformed::no(part)) })
+}
+
+/// Whether `expr` compares constants, so that the simplifier computes it before [`normalized`] sees it.
+pub(super) fn compares_constants(expr: &Expr) -> bool {
+    let varies = |part: &Expr| {
+        part.is_volatile_node()
+            || matches!(
+                part,
+                Expr::Column(_)
+                    | Expr::OuterReferenceColumn(..)
+                    | Expr::AggregateFunction(_)
+                    | Expr::WindowFunction(_)
+                    | Expr::ScalarSubquery(_)
+                    | Expr::InSubquery(_)
+                    | Expr::Exists(_)
+            )
+    };
+    compares(expr) && !expr.exists(|part| Ok(varies(part))).unwrap_or(true)
+}
+
+fn compares(expr: &Expr) -> bool {
     use datafusion::logical_expr::Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
-    expr.transform_up(|part| match part {
+    match expr {
         Expr::BinaryExpr(BinaryExpr { op: Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom, .. })
         | Expr::Between(_)
-        | Expr::InList(_) => part.map_children(|child| operand(child, schema, false)),
-        Expr::ScalarFunction(ref call) if matches!(call.name(), "nullif" | "greatest" | "least") => {
-            // Either zero is a right answer of `greatest` and `least`.
-            let keeps_zeros = call.name() != "nullif";
-            part.map_children(|child| operand(child, schema, keeps_zeros))
+        | Expr::InList(_) => true,
+        Expr::ScalarFunction(call) => COMPARING.contains(&call.name()) || ORDERING.contains(&call.name()),
+        Expr::Case(case) => case.expr.is_some(),
+        _ => false,
+    }
+}
+
+/// Normalizes the operands of an expression that [`compares`] them.
+pub(super) fn with_normalized_operands(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let keeps_zeros = matches!(&expr, Expr::ScalarFunction(call) if ORDERING.contains(&call.name()));
+    let Expr::Case(mut case) = expr else { return expr.map_children(|child| operand(child, schema, keeps_zeros)) };
+    let has_floats = case.expr.as_ref().is_some_and(|subject| is_float(subject, schema));
+    if has_floats {
+        for compared in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
+            **compared = operand(std::mem::take(&mut **compared), schema, false)?.data;
         }
-        Expr::Case(mut case) if case.expr.as_ref().is_some_and(|subject| is_float(subject, schema)) => {
-            for compared in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
-                **compared = operand(std::mem::take(&mut **compared), schema, false)?.data;
-            }
-            Ok(Transformed::yes(Expr::Case(case)))
-        }
-        _ => Ok(Transformed::no(part)),
-    })
+    }
+    Ok(Transformed::new_transformed(Expr::Case(case), has_floats))
 }
 
 /// The same for an optimized batch query, and for its sort keys.

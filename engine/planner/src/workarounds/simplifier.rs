@@ -8,6 +8,7 @@
 //! | `a # a`, `a & -a`, `-(a & b)` | gives 0 for NULL; takes `-` for the bitwise NOT |
 //! | `d * 0`, `d % 1` of a DECIMAL that can't be NULL | gives a 0 of another type; gives 0 for a fraction |
 //! | a CASE of conditions | turns it into AND and OR, which don't guard what can fail |
+//! | a comparison of constant floats | compares their bits; the operands are [normalized](super::compared_floats) first |
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
+use super::compared_floats::{compares_constants, with_normalized_operands};
 use crate::expr::fallible::{is_partial, is_widening};
 use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, literal};
@@ -44,7 +46,13 @@ impl OptimizerRule for ExactSimplifier {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        if plan.inputs().is_empty() || !any_expression(&plan, may_need_shields) {
+        let may_differ = match &plan {
+            LogicalPlan::Values(_) => {
+                any_expression(&plan, |cell| cell.exists(|part| Ok(compares_constants(part))).unwrap_or(true))
+            }
+            _ => !plan.inputs().is_empty() && any_expression(&plan, may_need_shields),
+        };
+        if !may_differ {
             return self.0.rewrite(plan, config);
         }
         let (schema, names) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan));
@@ -99,7 +107,7 @@ fn may_need_shields(expr: &Expr) -> bool {
         }
         _ => false,
     };
-    expr.exists(|part| Ok(step(part))).unwrap_or(true)
+    expr.exists(|part| Ok(step(part) || compares_constants(part))).unwrap_or(true)
 }
 
 fn with_shields(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -107,7 +115,9 @@ fn with_shields(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     count_lists(&expr, None, &mut lists)?;
     let repeated: Vec<Expr> = lists.into_iter().filter(|(_, count)| *count > 1).map(|(operand, _)| operand.clone()).collect();
     let expr = if repeated.is_empty() { Transformed::no(expr) } else { shield_lists(expr, None, &repeated)? };
-    expr.transform_data(|expr| expr.transform_up(|part| Ok(shield_step(part, schema))))
+    let step =
+        |part| if compares_constants(&part) { with_normalized_operands(part, schema) } else { Ok(shield_step(part, schema)) };
+    expr.transform_data(|expr| expr.transform_up(step))
 }
 
 fn shield_step(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {

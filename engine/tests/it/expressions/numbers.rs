@@ -91,8 +91,7 @@ fn types_and_values_are_those_of_the_guide() {
 
 #[test]
 fn the_sign_of_a_nan_or_a_zero_does_not_matter_in_comparisons() {
-    for column in ["x", "r"] {
-        let kind = if column == "x" { "DOUBLE" } else { "REAL" };
+    for (name, column, kind) in [("double", "x", "DOUBLE"), ("real", "r", "REAL"), ("constant", "CAST(2 AS DOUBLE)", "DOUBLE")] {
         let nan = format!("({column} * CAST('NaN' AS {kind}))");
         let (minus_nan, minus_zero) = (format!("(-{nan})"), format!("(-({column} - {column}))"));
         let holding = [
@@ -106,8 +105,11 @@ fn the_sign_of_a_nan_or_a_zero_does_not_matter_in_comparisons() {
             format!("{minus_zero} IN (1, 2, 3, 0)"),
             format!("NULLIF({minus_zero}, 0) IS NULL"),
             format!("CASE {minus_zero} WHEN 1 THEN false WHEN 0 THEN true END"),
+            format!("array_contains([{nan}], {minus_nan}) AND array_position([{column} - {column}], {minus_zero}) = 1"),
+            format!("array_sort([{minus_nan}, {column}])[1] = {column} AND array_max([{minus_nan}, {column}]) = {nan}"),
+            format!("cardinality(array_remove(array_distinct([{nan}, {minus_nan}, {minus_zero}]), {column} - {column})) = 1"),
         ];
-        check(&format!("numbers-signs-{column}"), &Vec::from_iter(holding.iter().map(|expr| (expr.as_str(), "", "true"))));
+        check(&format!("numbers-signs-{name}"), &Vec::from_iter(holding.iter().map(|expr| (expr.as_str(), "", "true"))));
     }
 }
 

@@ -155,6 +155,13 @@ fn a_batch_query_casts_and_divides_only_the_rows_that_it_gives_it() {
 }
 
 #[test]
+fn a_computed_nan_in_values_is_above_every_number() {
+    let cases = [("SELECT p FROM (VALUES (-CAST('NaN' AS DOUBLE) > 0)) v(p)", "true")];
+    check(&cases, |sql| in_job(sql, 1));
+    check(&cases, in_query);
+}
+
+#[test]
 fn the_select_list_is_computed_only_for_the_rows_within_the_limit() {
     let cases = [
         ("SELECT CAST(s AS INT) AS n FROM t ORDER BY j DESC LIMIT 2", "12;7"),
