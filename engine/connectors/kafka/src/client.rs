@@ -79,7 +79,8 @@ impl Context {
 
     /// The brokers, with the last error of a connection.
     pub fn brokers(&self) -> String {
-        let last_error = lock(&self.last_error).as_ref().map(|(_, reason)| format!(" ({reason})")).unwrap_or_default();
+        let last_error =
+            lock(&self.last_error).as_ref().map(|(_, reason)| format!(" (last error: {reason})")).unwrap_or_default();
         format!("Kafka at {}{last_error}", self.login.servers())
     }
 

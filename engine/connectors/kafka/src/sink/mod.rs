@@ -45,6 +45,9 @@ use transactions::Transactions;
 use witness::{Isolation, Witness};
 use writer::{Target, WritePlan, Writer};
 
+/// librdkafka's default.
+const LINGER_MS: u64 = 5;
+
 pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     let options = table.options;
     options::check(options, kind, "scan.")?;
@@ -141,9 +144,9 @@ pub struct Session {
 }
 
 impl Session {
-    /// How long records wait for others to share their request, unless the table says: not at all, or librdkafka's default.
+    /// How long records wait for others to share their request, unless the table says.
     fn default_linger_ms(&self) -> u64 {
-        if self.run.prefers_latency { 0 } else { 5 }
+        if self.run.prefers_latency { 0 } else { LINGER_MS }
     }
 
     fn check_abort(&self) -> Result<()> {

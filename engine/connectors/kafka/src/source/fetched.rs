@@ -3,6 +3,9 @@
 use super::offset::Fingerprint;
 use crate::frame;
 
+/// A poll takes no more records when it has this many bytes.
+pub const POLL_BYTES: usize = 1 << 20;
+
 /// The parts of a record to keep besides its key and value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
@@ -41,6 +44,8 @@ pub struct Spares(Vec<Fetched>);
 impl Spares {
     /// A poll of a backlog spans a few partitions, and a new buffer is copied each time it grows.
     const COUNT_MAX: usize = 4;
+    /// Buffers grow by doubling, so this keeps those of ordinary polls, and frees one that has held a huge record.
+    const BYTES_MAX: usize = 4 * POLL_BYTES;
 
     /// Gives `records` a buffer unless it has one.
     pub fn lend(&mut self, records: &mut Fetched) {
@@ -52,7 +57,7 @@ impl Spares {
     /// Takes the buffer of `records`, which are empty.
     pub fn reclaim(&mut self, records: &mut Fetched) {
         let buffer = std::mem::take(records);
-        if buffer.bytes.capacity() > 0 && self.0.len() < Self::COUNT_MAX {
+        if (1..=Self::BYTES_MAX).contains(&buffer.bytes.capacity()) && self.0.len() < Self::COUNT_MAX {
             self.0.push(buffer);
         }
     }
@@ -68,7 +73,7 @@ impl Fetched {
         self.heads.push((*record.head, self.bytes.len() - start));
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Record<'_>> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Record<'_>> {
         let mut rest = self.bytes.as_slice();
         self.heads.iter().map(move |(head, bytes)| {
             let mut own = rest.split_off(..*bytes).unwrap_or_default();
@@ -97,5 +102,21 @@ impl Fetched {
         let fingerprint = Fingerprint::new(last.offset, last.time_ms, value);
         self.bytes.drain(..bytes);
         Some(fingerprint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_is_reused_unless_it_is_huge() {
+        for (capacity, reused) in [(POLL_BYTES, POLL_BYTES), (Spares::BYTES_MAX + 1, 0)] {
+            let (mut spares, mut records) =
+                (Spares::default(), Fetched { heads: Vec::new(), bytes: Vec::with_capacity(capacity) });
+            spares.reclaim(&mut records);
+            spares.lend(&mut records);
+            assert_eq!(records.bytes.capacity(), reused);
+        }
     }
 }

@@ -6,12 +6,9 @@ use std::time::{Duration, Instant};
 
 use rdkafka::error::RDKafkaErrorCode;
 
-use super::fetched::{Record, Spares};
+use super::fetched::{POLL_BYTES, Record, Spares};
 use super::partition::{Needs, Partition};
 use crate::error::Result;
-
-/// A poll takes no more records when it has this many bytes.
-pub const POLL_BYTES: usize = 1 << 20;
 
 /// What a poll has taken so far.
 pub struct Taken {

@@ -162,7 +162,8 @@ impl RowMaker {
 
     /// Appends a batch for each run. All are slices of one, so that many small partitions cost no more than a large one.
     pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Progress> {
-        let (mut progress, mut records, mut ends) = (Progress::default(), Vec::new(), Vec::new());
+        let (mut progress, mut ends) = (Progress::default(), Vec::new());
+        let mut records = Vec::with_capacity(runs.iter().map(|run| run.records.iter().len()).sum());
         for run in runs {
             let mut taken = 0;
             for record in run.records.iter().take_while(|record| record.head.offset < run.end) {

@@ -11,8 +11,9 @@ use super::{Feed, Read};
 use crate::client::{Client, list};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{BATCH, Message, Queue};
+use crate::source::fetched::POLL_BYTES;
 use crate::source::fetched::{Head, Record, Wanted};
-use crate::source::intake::{Inlet, Intake, POLL_BYTES, Taken};
+use crate::source::intake::{Inlet, Intake, Taken};
 use crate::source::offset::{self, PartitionOffset};
 use crate::{frame, internal};
 
