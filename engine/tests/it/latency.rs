@@ -88,6 +88,7 @@ fn early_epochs_neither_move_the_clock_nor_bring_checkpoints_forward() {
     let folder = tempfile::tempdir().unwrap();
     let sql = "SELECT count(*) AS k, max(CAST(date_part('epoch', now()) AS BIGINT)) AS total FROM t GROUP BY v";
     let builder = builder("10 s", sql).cores(2).checkpoints(folder.path()).checkpoint_interval(TIMEOUT * 2);
+    let started = Instant::now();
     let pipeline = builder.start().unwrap();
     let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
     let mut times = Vec::new();
@@ -96,7 +97,7 @@ fn early_epochs_neither_move_the_clock_nor_bring_checkpoints_forward() {
         times.push(next(&mut results, deadline));
         assert_eq!(times.last().unwrap().k, count);
     }
-    assert!(times[198].total - times[0].total <= TIMEOUT.as_secs() as i64);
+    assert!(times[198].total - times[0].total <= started.elapsed().as_secs() as i64 + 11, "a tick and rounding");
     assert_eq!(pipeline.committed::<u64>("t").unwrap(), None);
 }
 
@@ -153,4 +154,49 @@ fn rows_keep_their_order_while_the_subscriber_falls_behind_and_catches_up() {
             }
         }
     });
+}
+
+/// How often the thread of this name has gone to sleep; `None` if there is none.
+#[cfg(target_os = "linux")]
+fn sleeps(name: &str) -> Option<u64> {
+    let statuses = std::fs::read_dir("/proc/self/task").unwrap().flatten().map(|task| task.path().join("status"));
+    let status = statuses.flat_map(std::fs::read_to_string).find(|status| status.starts_with(&format!("Name:\t{name}\n")))?;
+    status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn rows_pass_a_spinning_core_without_waking_a_thread() {
+    const ROWS: u64 = 200;
+    let job = builder("10 s", "SELECT k, v AS total FROM t").name("spinning").cores(1).setting("engine.spin", "10 s");
+    let pipeline = job.start().unwrap();
+    let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+    let mut send = |k| {
+        t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap();
+        thread::sleep(Duration::from_millis(1));
+        assert_eq!(next(&mut results, deadline).k, k);
+    };
+    send(0);
+    assert_eq!(sleeps("spinning-so0"), None, "the source has a thread");
+    let count = || ["spinning-core0", "spinning-si0"].map(|name| sleeps(name).unwrap_or(0));
+    let before = count();
+    (0..ROWS as i64).for_each(send);
+    let after = count();
+    assert!(sleeps("spinning-core0").is_some() && sleeps("spinning-si0").is_some());
+    assert!(after[0] - before[0] < ROWS / 2 && after[1] - before[1] < ROWS / 2, "from {before:?} to {after:?}");
+}
+
+#[test]
+fn single_rows_that_queue_up_are_joined() {
+    let pipeline = builder("10 s", "SELECT k, v AS total FROM t").cores(1).start().unwrap();
+    let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+    let row = t.batch(&[Row { k: 0, v: 0, ts: 0 }]).unwrap();
+    loop {
+        assert!(Instant::now() < deadline, "each row is a batch");
+        (0..100).for_each(|_| t.push(InputBatch::new(row.clone())).unwrap());
+        let mut sizes = (0..100).map(|_| results.next().unwrap().unwrap().to_serde::<Total>().unwrap().len());
+        if sizes.any(|rows| rows > 1) {
+            break;
+        }
+    }
 }
