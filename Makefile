@@ -164,7 +164,7 @@ bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka b
 	cargo build --release --locked --bin tiderace
 	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
 
-bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes 90 minutes (BENCH="json q0 q5" selects)
+bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/end-to-end $(TIDERACE) $(BENCH)
 

@@ -2,14 +2,15 @@
 //!
 //! Flink beside us is measured with a source that replays the same rows (`docs/bench/`), so the two are alike: 20 000 recorded events, their times
 //! moved on by 20 s a loop, given to a table with a computed event time and a watermark. Its `blackhole` adds nothing up; ours does with
-//! `digest`, which proves the rows, and doesn't with `plain`, which is the rate beside Flink. The events of all loops are made before the
-//! clock starts, and their memory is not counted in the peak. For joins, ranks and sessions ids move on as times do, or a join's result would
-//! grow with the square of the loops. A query that is refused is reported, and the others go on.
+//! `digest`, which proves the rows, and doesn't with `plain`, which is the rate beside Flink. For joins, ranks and sessions ids move
+//! on as times do, or a join's result would grow with the square of the loops. A refused query is reported and skipped.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM] [--scaling [--seconds N]]`
+//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--seconds N] [--plain] [--peer PROGRAM] [--scaling]`
 //!
-//! `--scaling` compares one job on all cores with as many independent jobs on one core each. There the source moves the events as
-//! it reads them, for as many loops as take `--seconds` (5).
+//! The source moves the events as it reads them, for as many loops as take `--seconds` (5). With `--loops`, and for `digest`, all
+//! loops are made before the clock starts, and their memory is not counted in the peak. Rates are the median of the rounds.
+//!
+//! `--scaling` compares one job on all cores with as many independent jobs on one core each.
 //!
 //! `PROGRAM QUERY` is run before each query and prints another engine's million events a CPU second, as `benches/flink/rate` does.
 
@@ -53,10 +54,9 @@ fn main() {
     let loops: Option<usize> = value("--loops").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
-    let loops_of = |query: &str| loops.unwrap_or(if query == "q10" { 100 } else { 500 });
+    let seconds = value("--seconds").and_then(|v| v.parse().ok()).unwrap_or(5.0);
     if args.iter().any(|a| a == "--scaling") {
         println!("query   M ev/s  independent   share  seconds  busy % of each core");
-        let seconds = value("--seconds").and_then(|v| v.parse().ok()).unwrap_or(5.0);
         let cores = cores.into_iter().max().unwrap_or(2);
         for query in measure::queries(&args) {
             if print_scaling(&query, seconds, cores, rounds).is_err_and(|missing| missing.report(&query)) {
@@ -71,23 +71,20 @@ fn main() {
     );
     let mut has_failed = false;
     'queries: for query in measure::queries(&args) {
-        let loops = loops_of(&query);
-        let events = loops * LOOP_EVENTS;
         let peer = value("--peer").and_then(|program| peer_rate(&program, &query));
         for cores in &cores {
             for sink in sinks {
-                let runs = (0..rounds).map(|_| measure::child(&[&query, &loops.to_string(), &cores.to_string(), sink]));
-                let runs: Vec<Figures> = match runs.collect() {
-                    Ok(runs) => runs,
+                let (events, runs) = match run_rounds(&query, *cores, sink, loops, seconds, rounds) {
+                    Ok(measured) => measured,
                     Err(missing) => {
                         has_failed |= missing.report(&query);
                         continue 'queries;
                     }
                 };
                 let rate = |run: &Figures| events as f64 / run.seconds / *cores as f64 / 1e6;
-                let (most, least) = runs.iter().map(rate).fold((f64::MIN, f64::MAX), |(m, l), r| (m.max(r), l.min(r)));
+                let (usual, least) = (median(runs.iter().map(rate)), runs.iter().map(rate).fold(f64::MAX, f64::min));
                 // CPU time comes in steps of 10 ms.
-                let by_cpu = runs.iter().map(|run| events as f64 / run.cpu_seconds.max(0.01) / 1e6).fold(0.0, f64::max);
+                let by_cpu = median(runs.iter().map(|run| events as f64 / run.cpu_seconds.max(0.01) / 1e6));
                 let beside = match peer.filter(|_| *cores == 1 && *sink == "plain") {
                     Some(peer) => format!("{peer:>7.3} {:>6.1}", by_cpu / peer),
                     None => format!("{:>7} {:>6}", "-", "-"),
@@ -96,7 +93,7 @@ fn main() {
                 let state = runs.iter().map(|run| run.state_bytes).max().unwrap_or(0) as f64 / events as f64;
                 let Some(Figures { rows, digest, .. }) = runs.first() else { continue };
                 println!(
-                    "{query:<5} {sink:<7} {cores:>5} {events:>11} {most:>12.2} {least:>9.2} {by_cpu:>10.2} {beside} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
+                    "{query:<5} {sink:<7} {cores:>5} {events:>11} {usual:>12.2} {least:>9.2} {by_cpu:>10.2} {beside} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
                 );
             }
         }
@@ -106,20 +103,49 @@ fn main() {
     }
 }
 
+/// The number of events of a run, and the figures of each.
+fn run_rounds(
+    query: &str,
+    cores: usize,
+    sink: &str,
+    loops: Option<usize>,
+    seconds: f64,
+    rounds: usize,
+) -> Result<(usize, Vec<Figures>), Missing> {
+    let (loops, mode, copies) = match loops {
+        None if sink == "plain" => (loops_in(query, seconds)?, "looping", cores),
+        _ => (loops.unwrap_or(if query == "q10" { 100 } else { 500 }), sink, 1),
+    };
+    let runs = (0..rounds.max(1)).map(|_| measure::child(&[query, &loops.to_string(), &cores.to_string(), mode]));
+    Ok((loops * copies * LOOP_EVENTS, runs.collect::<Result<_, _>>()?))
+}
+
+/// How many loops take one core about so many seconds.
+fn loops_in(query: &str, seconds: f64) -> Result<usize, Missing> {
+    let trial_loops = if query == "q10" { 50.0 } else { 250.0 };
+    let trial = measure::child(&[query, &trial_loops.to_string(), "1", "looping"])?;
+    Ok((trial_loops * seconds / trial.seconds).ceil() as usize)
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values = Vec::from_iter(values);
+    values.sort_by(f64::total_cmp);
+    values[(values.len() - 1) / 2]
+}
+
 /// Prints the rate of one job on `cores` as a share of what that many independent jobs reach: the median over pairs of runs.
 fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Result<(), Missing> {
-    let run = |loops: f64, cores: usize| measure::child(&[query, &(loops as usize).to_string(), &cores.to_string(), "looping"]);
-    let trial_loops = if query == "q10" { 50.0 } else { 250.0 };
-    let loops = (trial_loops * seconds / run(trial_loops, 1)?.seconds).ceil();
-    let rate = |run: &Figures| loops * LOOP_EVENTS as f64 / run.seconds / 1e6;
+    let loops = loops_in(query, seconds)?;
+    let run = |cores: usize| measure::child(&[query, &loops.to_string(), &cores.to_string(), "looping"]);
+    let rate = |run: &Figures| (loops * LOOP_EVENTS) as f64 / run.seconds / 1e6;
     let mut pairs = Vec::new();
     // The runs alternate, so that a change in the machine's speed affects both.
     for _ in 0..rounds.max(1) {
         let independent: f64 = thread::scope(|scope| {
-            let jobs: Vec<_> = (0..cores).map(|_| scope.spawn(|| run(loops, 1))).collect();
+            let jobs: Vec<_> = (0..cores).map(|_| scope.spawn(|| run(1))).collect();
             jobs.into_iter().map(|job| job.join().expect("no panic").map(|run| rate(&run))).sum::<Result<_, _>>()
         })?;
-        let joint = run(loops, cores)?;
+        let joint = run(cores)?;
         pairs.push((rate(&joint) * cores as f64 / independent, independent, joint));
     }
     pairs.sort_by(|a, b| a.0.total_cmp(&b.0));

@@ -18,8 +18,6 @@ import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
  * `events` it reads in a CPU second.
  */
 public final class EndToEnd implements MetricReporterFactory, MetricReporter {
-    /** Seconds of CPU: one checkpoint interval. */
-    private static final double MEASURED = 10;
     private static final List<Counter> SOURCES = new CopyOnWriteArrayList<>();
 
     public static void main(String[] args) throws Exception {
@@ -28,7 +26,7 @@ public final class EndToEnd implements MetricReporterFactory, MetricReporter {
         conf.setString("metrics.reporter.events.factory.class", EndToEnd.class.getName());
         var tables = StreamTableEnvironment.create(StreamExecutionEnvironment.getExecutionEnvironment(conf));
         // Where a plan reads the table twice, the reader that is ahead counts.
-        Meter.start(() -> SOURCES.stream().mapToLong(Counter::getCount).max().orElse(0), MEASURED);
+        Meter.start(() -> SOURCES.stream().mapToLong(Counter::getCount).max().orElse(0));
         for (String statement : Files.readString(Path.of(args[0])).strip().split(";")) tables.executeSql(statement).await();
         throw new IllegalStateException("the input ended before the measurement");
     }

@@ -1,6 +1,7 @@
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Arrays;
 import java.util.Locale;
 import java.util.function.LongSupplier;
 import org.apache.flink.configuration.Configuration;
@@ -9,6 +10,8 @@ import org.apache.flink.configuration.Configuration;
 final class Meter {
     /** Seconds of CPU. The job is warm when the compilers took less than CALM of a step. */
     private static final double STEP = 2, WARM_UP_MAX = 24, CALM = 0.15;
+    /** Seconds of CPU of each of the three intervals that are measured. */
+    private static final double INTERVAL = 5;
     private static final Path PROCESS = Path.of("/proc/self/stat");
 
     private record Sample(long events, double cpu, double compiling) {}
@@ -30,8 +33,8 @@ final class Meter {
         conf.setString("execution.checkpointing.interval", "10 s");
     }
 
-    /** Once the job is warm, measures for so many CPU seconds, prints million events a CPU second, and ends the process. */
-    static void start(LongSupplier events, double seconds) {
+    /** Once the job is warm, prints the median of three intervals in million events a CPU second, and ends the process. */
+    static void start(LongSupplier events) {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
             while (error.getCause() != null) error = error.getCause();
             System.err.println(error);
@@ -39,7 +42,7 @@ final class Meter {
         });
         new Thread(() -> {
             try {
-                System.out.printf(Locale.ROOT, "%.4f%n", warmRate(events, seconds) / 1e6);
+                System.out.printf(Locale.ROOT, "%.4f%n", warmRate(events) / 1e6);
                 Runtime.getRuntime().halt(0);
             } catch (IOException | InterruptedException error) {
                 throw new IllegalStateException(error);
@@ -51,16 +54,22 @@ final class Meter {
         return seconds(Files.readString(PROCESS)) - compilingSeconds();
     }
 
-    private static double warmRate(LongSupplier events, double seconds) throws IOException, InterruptedException {
+    private static double warmRate(LongSupplier events) throws IOException, InterruptedException {
         while (events.getAsLong() == 0) Thread.sleep(100);
         Sample first = sampleAt(events, 0), from = first, before;
         do {
             before = from;
             from = sampleAt(events, before.cpu + STEP);
         } while (from.compiling - before.compiling > CALM * STEP && from.cpu - first.cpu < WARM_UP_MAX);
-        Sample to = sampleAt(events, from.cpu + seconds);
-        System.err.println("from " + from + " to " + to);
-        return (to.events - from.events) / (to.cpu - from.cpu - (to.compiling - from.compiling));
+        double[] rates = new double[3];
+        for (int at = 0; at < rates.length; at++) {
+            Sample to = sampleAt(events, from.cpu + INTERVAL);
+            System.err.println("from " + from + " to " + to);
+            rates[at] = (to.events - from.events) / (to.cpu - from.cpu - (to.compiling - from.compiling));
+            from = to;
+        }
+        Arrays.sort(rates);
+        return rates[1];
     }
 
     /** Waits until the process has used so many seconds. */

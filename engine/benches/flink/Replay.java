@@ -39,8 +39,6 @@ import org.apache.flink.table.types.logical.RowType;
  */
 public final class Replay implements DynamicTableSourceFactory {
     private static final long LOOP_STEP = 20_000;
-    /** Seconds of CPU. */
-    private static final double MEASURED = 8;
 
     private static Path events;
     private static String[] moving;
@@ -56,7 +54,7 @@ public final class Replay implements DynamicTableSourceFactory {
         var tables = StreamTableEnvironment.create(StreamExecutionEnvironment.getExecutionEnvironment(conf));
         String sql = (section(script, head[1])[1] + query[1]).replace("${folder}", args[2]);
         sql = sql.replace("${source}", "'connector' = 'replay'").replace("${sink}", "'connector' = 'blackhole'");
-        Meter.start(() -> replayed, MEASURED);
+        Meter.start(() -> replayed);
         for (String statement : sql.strip().split(";")) tables.executeSql(statement).await();
     }
 
