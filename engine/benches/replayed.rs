@@ -12,6 +12,8 @@
 //!
 //! `--scaling` compares one job on all cores with as many independent jobs on one core each.
 //!
+//! The variable `SETTINGS` is put before each query, as in `SETTINGS="SET 'engine.tick' = '10 ms';"`.
+//!
 //! `PROGRAM QUERY` is run before each query and prints another engine's million events a CPU second, as `benches/flink/rate` does.
 
 #[path = "measure/looping.rs"]
@@ -56,7 +58,7 @@ fn main() {
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
     let seconds = value("--seconds").and_then(|v| v.parse().ok()).unwrap_or(5.0);
     if args.iter().any(|a| a == "--scaling") {
-        println!("query   M ev/s  independent   share  seconds  busy % of each core");
+        println!("query   M ev/s  independent   share  seconds  busy % of each core; its million rows");
         let cores = cores.into_iter().max().unwrap_or(2);
         for query in measure::queries(&args) {
             if print_scaling(&query, seconds, cores, rounds).is_err_and(|missing| missing.report(&query)) {
@@ -151,11 +153,13 @@ fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Resu
     pairs.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (share, independent, joint) = &pairs[(pairs.len() - 1) / 2];
     let busy: Vec<String> = joint.idle_ms.iter().map(|ms| format!("{:.0}", 100.0 - *ms as f64 / 10.0 / joint.seconds)).collect();
+    let rows: Vec<String> = joint.core_rows.iter().map(|rows| format!("{:.1}", *rows as f64 / 1e6)).collect();
     println!(
-        "{query:<6} {:>7.2} {independent:>12.2} {share:>7.2} {:>8.1}  {}",
+        "{query:<6} {:>7.2} {independent:>12.2} {share:>7.2} {:>8.1}  {}; {}",
         share * independent,
         joint.seconds,
-        busy.join(" ")
+        busy.join(" "),
+        rows.join(" ")
     );
     Ok(())
 }
@@ -196,7 +200,8 @@ fn run_one(args: &[String]) {
         ("folder".to_owned(), folder.path().display().to_string()),
     ];
     let options = Planner::new().cores(cores).variables(variables.into());
-    let mut plan = options.plan(&format!("{tables}\n{sql}"));
+    let settings = std::env::var("SETTINGS").unwrap_or_default();
+    let mut plan = options.plan(&format!("{settings}\n{tables}\n{sql}"));
     for node in
         plan.iter_mut().flat_map(|plan| &mut plan.graph.nodes).filter(|node| is_looping && node.name.starts_with("events"))
     {

@@ -8,12 +8,11 @@ use tempfile::TempDir;
 use tiderace_engine::connect::blackhole;
 use tiderace_engine::error::Diagnostics;
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::graph::Graph;
 use tiderace_engine::runtime::{Job, JobOptions};
 
 /// The bound on state: joins keep every bid.
 const MEMORY_BYTES: usize = 12 << 30;
-/// How often it looks whether the job has ended.
+/// The least time between two checks for the end of the job. It grows to 0.2 % of the time so far, as each takes the job's CPU.
 const LOOK: Duration = Duration::from_millis(2);
 /// How often at the size of the state, which takes CPU time from the job.
 const LOOK_AT_STATE: Duration = Duration::from_millis(50);
@@ -25,6 +24,8 @@ pub struct Figures {
     pub cpu_seconds: f64,
     /// How long each core waited for work.
     pub idle_ms: Vec<u128>,
+    /// The rows that each core's operators received.
+    pub core_rows: Vec<u64>,
     /// Resident memory before the job, and the most ever.
     pub start_bytes: u64,
     pub peak_bytes: u64,
@@ -76,13 +77,14 @@ pub fn folder() -> TempDir {
 
 /// Runs a job that writes to the table `sink`, and prints how it went.
 pub fn run(plan: Result<JobPlan, Diagnostics>, cores: usize, sink: &str) {
-    let graph = plan.map(|plan| plan.graph).map_err(|errors| Missing::Refused(errors.to_string()));
-    println!("{}", serde_json::to_string(&graph.and_then(|graph| measured(graph, cores, sink))).expect("numbers and texts"));
+    let plan = plan.map_err(|errors| Missing::Refused(errors.to_string()));
+    println!("{}", serde_json::to_string(&plan.and_then(|plan| measured(plan, cores, sink))).expect("numbers and texts"));
 }
 
-fn measured(graph: Graph, cores: usize, sink: &str) -> Result<Figures, Missing> {
+fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing> {
     let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
-    let job = Job::start(graph, JobOptions { cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
+    let interval_ms = plan.settings.tick.as_millis() as u64;
+    let job = Job::start(plan.graph, JobOptions { cores, interval_ms, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
     let mut state_bytes = 0;
     let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
     let mut looked = start;
@@ -91,7 +93,7 @@ fn measured(graph: Graph, cores: usize, sink: &str) -> Result<Figures, Missing> 
             look();
             looked = Instant::now();
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(LOOK.max(start.elapsed() / 500));
     }
     let report = job.wait().map_err(|error| Missing::Failed(error.to_string()))?;
     let seconds = start.elapsed().as_secs_f64();
@@ -102,7 +104,8 @@ fn measured(graph: Graph, cores: usize, sink: &str) -> Result<Figures, Missing> 
     };
     let cpu_seconds = (cpu_time() - cpu).as_secs_f64();
     let idle_ms = report.progress.cores.iter().map(|core| core.idle.as_millis()).collect();
-    Ok(Figures { seconds, cpu_seconds, idle_ms, start_bytes, peak_bytes: memory_bytes("VmHWM:"), state_bytes, rows, digest })
+    let (core_rows, peak_bytes) = (job.rows_by_core(), memory_bytes("VmHWM:"));
+    Ok(Figures { seconds, cpu_seconds, idle_ms, core_rows, start_bytes, peak_bytes, state_bytes, rows, digest })
 }
 
 /// User and system time of this process so far, in steps of 10 ms.

@@ -379,6 +379,14 @@ impl Job {
         })
     }
 
+    /// The rows that each core's operators and sinks have received, which shows skew.
+    #[doc(hidden)]
+    pub fn rows_by_core(&self) -> Vec<u64> {
+        let rows =
+            |nodes: &[NodeProgress]| nodes.iter().filter(|node| node.kind != NodeKind::Source).map(|node| node.rows_in).sum();
+        self.control.snapshots().iter().map(|snapshot| rows(&snapshot.nodes)).collect()
+    }
+
     /// How many reports of event time a source has taken on all cores; `None` if it has ended or isn't in the graph.
     #[doc(hidden)]
     pub fn time_reports(&self, source: &str) -> Option<u64> {
