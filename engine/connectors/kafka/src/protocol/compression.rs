@@ -21,7 +21,7 @@ impl Decompressor {
         out.clear();
         match codec {
             1 => read_all(flate2::bufread::MultiGzDecoder::new(input), out),
-            2 if input.starts_with(XERIAL_MAGIC) => xerial(input.get(XERIAL_HEADER_BYTES..).unwrap_or_default(), out),
+            2 if input.starts_with(XERIAL_MAGIC) => xerial(input, out),
             2 => snappy(input, out),
             3 => read_all(lz4_flex::frame::FrameDecoder::new(input), out),
             4 => {
@@ -53,8 +53,31 @@ fn snappy(block: &[u8], out: &mut Vec<u8>) -> Result<(), Unreadable> {
 
 fn xerial(mut blocks: &[u8], out: &mut Vec<u8>) -> Result<(), Unreadable> {
     while !blocks.is_empty() {
+        // Streams may be concatenated. No block is so long that its length could look like the magic.
+        if blocks.starts_with(XERIAL_MAGIC) {
+            blocks = blocks.get(XERIAL_HEADER_BYTES..).ok_or(Unreadable::Compression)?;
+            continue;
+        }
         let length = crate::frame::take_array(&mut blocks).map(u32::from_be_bytes);
         snappy(length.and_then(|length| blocks.split_off(..length as usize)).ok_or(Unreadable::Compression)?, out)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concatenated_xerial_streams_are_read_as_one() {
+        let stream = |text: &str| {
+            let block = snap::raw::Encoder::new().compress_vec(text.as_bytes()).expect("it is short");
+            [XERIAL_MAGIC, &[0, 0, 0, 1, 0, 0, 0, 1], &(block.len() as u32).to_be_bytes(), &block].concat()
+        };
+        let (input, mut out) = ([stream("one, "), stream("two")].concat(), Vec::new());
+        assert!(Decompressor::default().decompress(2, &input, &mut out).is_ok());
+        assert_eq!(out, b"one, two");
+        let cut_header = &input[..stream("one, ").len() + XERIAL_HEADER_BYTES - 1];
+        assert!(matches!(Decompressor::default().decompress(2, cut_header, &mut out), Err(Unreadable::Compression)));
+    }
 }
