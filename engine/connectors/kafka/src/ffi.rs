@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_void};
+use std::marker::PhantomData;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +22,19 @@ pub const BATCH: usize = 256;
 pub struct Queue {
     queue: *mut c::rd_kafka_queue_t,
     partitions: Vec<*mut c::rd_kafka_queue_t>,
+    /// See [`Self::hold`]. They are only lent for as long as the queue is.
+    held: Vec<Message<'static>>,
     client: Arc<Client>,
 }
 
-// SAFETY: librdkafka's queues have locks of their own and belong to no thread.
+// SAFETY: librdkafka's queues have locks of their own. Neither they nor messages belong to a thread.
 unsafe impl Send for Queue {}
 
 impl Queue {
     pub fn new(client: &Arc<Client>) -> Self {
         // SAFETY: the client is alive.
-        Self { queue: unsafe { c::rd_kafka_queue_new(client.native()) }, partitions: Vec::new(), client: client.clone() }
+        let queue = unsafe { c::rd_kafka_queue_new(client.native()) };
+        Self { queue, partitions: Vec::new(), held: Vec::new(), client: client.clone() }
     }
 
     pub fn client(&self) -> &Arc<Client> {
@@ -54,10 +58,31 @@ impl Queue {
 
     /// Takes up to `count` messages, at most [`BATCH`], and waits for that many.
     pub fn take(&self, count: usize, wait: Duration) -> Vec<Message<'_>> {
+        self.consume(count, wait)
+    }
+
+    /// Like [`Self::take`], but keeps the messages until they are released.
+    pub fn hold(&mut self, count: usize, wait: Duration) -> &[Message<'_>] {
+        let before = self.held.len();
+        self.held.extend(self.consume(count, wait));
+        &self.held[before..]
+    }
+
+    pub fn held(&self) -> &[Message<'_>] {
+        &self.held
+    }
+
+    /// Frees the oldest held messages.
+    pub fn release(&mut self, count: usize) {
+        self.held.drain(..count);
+    }
+
+    /// The messages must not outlive the queue.
+    fn consume(&self, count: usize, wait: Duration) -> Vec<Message<'static>> {
         let mut messages = [ptr::null_mut(); BATCH];
         // SAFETY: the array has room for the requested number of messages.
         let taken = unsafe { c::rd_kafka_consume_batch_queue(self.queue, millis(wait), messages.as_mut_ptr(), count.min(BATCH)) };
-        messages[..taken.max(0) as usize].iter().map(|raw| Message { raw: *raw, _queue: self }).collect()
+        messages[..taken.max(0) as usize].iter().map(|raw| Message { raw: *raw, _queue: PhantomData }).collect()
     }
 }
 
@@ -103,6 +128,7 @@ impl Queue {
 
 impl Drop for Queue {
     fn drop(&mut self) {
+        self.held.clear();
         // SAFETY: each handle is ours and destroyed once, before the client.
         unsafe {
             for partition in &self.partitions {
@@ -121,7 +147,7 @@ fn millis(time: Duration) -> i32 {
 /// A record or a partition event. Keeps the broker's whole response in memory.
 pub struct Message<'a> {
     raw: *mut c::rd_kafka_message_t,
-    _queue: &'a Queue,
+    _queue: PhantomData<&'a ()>,
 }
 
 impl Message<'_> {
@@ -384,7 +410,7 @@ pub fn has_events<C: ClientContext>(client: &rdkafka::client::Client<C>) -> bool
 pub struct EventAlarm<'c> {
     queue: *mut c::rd_kafka_queue_t,
     _thread: Box<std::thread::Thread>,
-    _client: std::marker::PhantomData<&'c ()>,
+    _client: PhantomData<&'c ()>,
 }
 
 impl<'c> EventAlarm<'c> {
@@ -400,7 +426,7 @@ impl<'c> EventAlarm<'c> {
             c::rd_kafka_queue_cb_event_enable(queue, Some(unpark), std::ptr::from_ref(&*thread).cast_mut().cast());
             queue
         };
-        Self { queue, _thread: thread, _client: std::marker::PhantomData }
+        Self { queue, _thread: thread, _client: PhantomData }
     }
 }
 

@@ -81,7 +81,7 @@ impl Assigner {
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
-            login: login.clone(),
+            login,
             run: run.clone(),
             shared: shared.clone(),
             splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
@@ -92,7 +92,7 @@ impl Assigner {
         at_start(run, || assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
         let thread = std::thread::Builder::new().name("kafka-assigner".to_owned()).spawn(move || assigner.watch());
         *lock(&shared.thread) = Some(thread.map_err(internal)?);
-        let surveyor = Surveyor::new(shared.clone(), scan.clone(), login, run.clone());
+        let surveyor = Surveyor::new(shared.clone(), scan.clone(), run.clone());
         if let Err(error) = std::thread::Builder::new().name("kafka-surveyor".to_owned()).spawn(move || surveyor.serve()) {
             shared.close();
             return Err(internal(error));

@@ -184,7 +184,7 @@ impl Reader {
     /// Replaces a feed that can't go on.
     fn fall_back(&mut self, reason: &str) -> Result<()> {
         let Some((feed, client)) = &mut self.feed else { return Ok(()) };
-        *feed = feed::fall_back(&self.shared, client, self.wanted, reason)?;
+        *feed = feed::fall_back(&self.shared, client, &self.wakeup, self.wanted, reason)?;
         for (number, partition) in &mut self.partitions {
             (partition.is_assigned, partition.is_paused) = (!partition.is_over(), false);
             self.touched.insert(*number);

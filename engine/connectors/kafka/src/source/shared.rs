@@ -1,7 +1,7 @@
 //! What the assigner, the surveyor and the readers of one table share on a worker.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 
 use super::compaction::Tombstones;
@@ -106,6 +106,7 @@ pub struct SharedState {
     /// The assigner's.
     pub thread: Mutex<Option<JoinHandle<()>>>,
     gone: AtomicU64,
+    lookup_client: Mutex<Weak<Client>>,
 }
 
 impl SharedState {
@@ -133,7 +134,16 @@ impl SharedState {
             is_closed: false.into(),
             thread: Mutex::default(),
             gone: 0.into(),
+            lookup_client: Mutex::default(),
         }
+    }
+
+    /// A client for lookups. The readers' client would answer only after its pending fetch, and hides open transactions.
+    pub fn lookup_client(&self) -> Result<Arc<Client>> {
+        let mut shared = lock(&self.lookup_client);
+        let client = shared.upgrade().map_or_else(|| Client::without_group(&self.login, &self.run), Ok)?;
+        *shared = Arc::downgrade(&client);
+        Ok(client)
     }
 
     pub fn change(&self, change: impl FnOnce(&mut Assignment)) {

@@ -14,7 +14,6 @@ use super::shared::{SharedState, no_leader};
 use crate::client::{Client, REQUEST};
 use crate::connect::JobRun;
 use crate::error::{Code, Result};
-use crate::login::Login;
 use crate::{ffi, lock};
 
 /// The pause after a survey is as long as the survey took, between these bounds.
@@ -28,9 +27,8 @@ const LISTING_PAUSE_MAX: Duration = Duration::from_secs(2);
 pub struct Surveyor {
     shared: Arc<SharedState>,
     scan: Arc<Scan>,
-    login: Arc<Login>,
     run: JobRun,
-    /// Created on first use. The readers' client would answer only after its pending fetch, and hides open transactions.
+    /// Created on first use.
     client: Option<Arc<Client>>,
     /// By topic, the number of partitions whose leaders the client knows.
     known: HashMap<String, i32>,
@@ -38,8 +36,8 @@ pub struct Surveyor {
 }
 
 impl Surveyor {
-    pub fn new(shared: Arc<SharedState>, scan: Arc<Scan>, login: Arc<Login>, run: JobRun) -> Self {
-        Self { shared, scan, login, run, client: None, known: HashMap::new(), listing_time: Duration::ZERO }
+    pub fn new(shared: Arc<SharedState>, scan: Arc<Scan>, run: JobRun) -> Self {
+        Self { shared, scan, run, client: None, known: HashMap::new(), listing_time: Duration::ZERO }
     }
 
     pub fn serve(mut self) {
@@ -57,7 +55,7 @@ impl Surveyor {
     fn survey(&mut self, sequence: u64) -> Result<Survey> {
         let client = match &self.client {
             Some(client) => client.clone(),
-            None => self.client.insert(Client::without_group(&self.login, &self.run)?).clone(),
+            None => self.client.insert(self.shared.lookup_client()?).clone(),
         };
         let failed = |error| client.context().explain(&error, "the end offsets of the table's topics", Code::SourceUnavailable);
         let mut names: BTreeSet<String> = lock(&self.shared.assignment).topics.iter().cloned().collect();

@@ -2,10 +2,11 @@
 
 use std::os::unix::fs::FileExt;
 
+use rdkafka::admin::AdminOptions;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
-use super::broker::{Broker, SHARED};
+use super::broker::{Broker, SHARED, done};
 use super::*;
 use crate::connect::SourcePoll;
 use crate::error::Code;
@@ -122,6 +123,28 @@ fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
     assert_eq!(select(&table(&[]), sum, 1), ["30 1435"]);
     let error = refusal(&[NATIVE]);
     assert!(error.message.contains("message format 1"), "{error}");
+}
+
+/// librdkafka goes on at its old offset if the new topic has it. There are several rounds, as the assigner may notice first.
+#[test]
+fn no_record_of_a_recreated_topic_is_delivered_at_the_old_offsets() {
+    let topic = "recreated-longer";
+    SHARED.topic(topic, 1);
+    SHARED.send_numbers(topic, 1, 0..10);
+    let start = |reader| {
+        let options = [reader, "'scan.on-data-loss' = 'continue'"];
+        job(&(SHARED.table("t (n BIGINT)", topic, &options) + reading::TOTALS)).start().unwrap()
+    };
+    let pipelines = [NATIVE, LIBRDKAFKA].map(start);
+    let (mut count, mut sum) = (10, 45);
+    for length in [20, 30, 40] {
+        until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));
+        done(SHARED.admin.delete_topics(&[topic], &AdminOptions::new())).unwrap();
+        SHARED.topic(topic, 1);
+        SHARED.send_numbers(topic, 1, 0..length);
+        (count, sum) = (count + length, sum + length * (length - 1) / 2);
+    }
+    until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));
 }
 
 /// The runtime pauses after an empty idle poll of under 1 ms, which would delay the next record.

@@ -8,6 +8,7 @@ mod fetcher;
 mod lookup;
 mod queue;
 mod task;
+mod topic_check;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,20 +80,26 @@ pub trait Feed: Send {
 pub fn open(shared: &SharedState, client: &Arc<Client>, wakeup: &Arc<Wakeup>, wanted: Wanted) -> Result<Box<dyn Feed>> {
     let choice = shared.scan.reader;
     if choice == ReaderChoice::Librdkafka {
-        return Ok(Box::new(QueueFeed::new(client, wanted)));
+        return Ok(Box::new(QueueFeed::new(shared, client, wakeup, wanted)?));
     }
     match Fetcher::new(config(&shared.login, &shared.run), &shared.login, wakeup, wanted, choice == ReaderChoice::Auto) {
         Ok(fetcher) => Ok(Box::new(fetcher)),
-        Err(failure) => fall_back(shared, client, wanted, &failure.to_string()),
+        Err(failure) => fall_back(shared, client, wakeup, wanted, &failure.to_string()),
     }
 }
 
 /// The feed that replaces one that is [unsupported](Read::Unsupported).
-pub fn fall_back(shared: &SharedState, client: &Arc<Client>, wanted: Wanted, reason: &str) -> Result<Box<dyn Feed>> {
+pub fn fall_back(
+    shared: &SharedState,
+    client: &Arc<Client>,
+    wakeup: &Arc<Wakeup>,
+    wanted: Wanted,
+    reason: &str,
+) -> Result<Box<dyn Feed>> {
     if shared.scan.reader == ReaderChoice::Native {
         let message = format!("the native reader cannot read from Kafka at {}: {reason}", shared.login.servers());
         return Err(Diagnostic::new(Code::InvalidOption, message).hint("remove 'scan.reader', so that librdkafka can take over"));
     }
     tracing::info!(table = shared.scan.table, "reading with librdkafka, which takes more CPU: {reason}");
-    Ok(Box::new(QueueFeed::new(client, wanted)))
+    Ok(Box::new(QueueFeed::new(shared, client, wakeup, wanted)?))
 }

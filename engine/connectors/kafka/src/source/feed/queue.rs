@@ -1,20 +1,22 @@
 //! Records from librdkafka, through one queue for all of a core's partitions.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::Offset;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
 
+use super::topic_check::{TopicCheck, TopicIds};
 use super::{Feed, Read};
-use crate::client::{Client, list};
+use crate::client::{Client, RECORD_OVERHEAD_BYTES, list};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{BATCH, Message, Queue};
-use crate::source::fetched::POLL_BYTES;
 use crate::source::fetched::{Head, Record, Wanted};
-use crate::source::intake::{Inlet, Intake, Taken};
+use crate::source::intake::{Inlet, Intake};
 use crate::source::offset::{self, PartitionOffset};
+use crate::source::shared::SharedState;
+use crate::source::wakeup::Wakeup;
 use crate::{frame, internal};
 
 /// No wakeup ends a wait for the queue, so it is short.
@@ -24,11 +26,50 @@ pub struct QueueFeed {
     queue: Queue,
     wanted: Wanted,
     headers: Vec<u8>,
+    check: TopicCheck,
+    /// The memory of the messages that one check covers.
+    held_bytes_max: usize,
+    /// Whether the held messages have passed it.
+    is_confirmed: bool,
+    /// Whether they were all that the queue had.
+    was_drained: bool,
 }
 
 impl QueueFeed {
-    pub fn new(client: &Arc<Client>, wanted: Wanted) -> Self {
-        Self { queue: Queue::new(client), wanted, headers: Vec::new() }
+    pub fn new(shared: &SharedState, client: &Arc<Client>, wakeup: &Arc<Wakeup>, wanted: Wanted) -> Result<Self> {
+        Ok(Self {
+            queue: Queue::new(client),
+            wanted,
+            headers: Vec::new(),
+            check: TopicCheck::new(shared.lookup_client()?, wakeup),
+            held_bytes_max: shared.parked_bytes_max,
+            is_confirmed: false,
+            was_drained: true,
+        })
+    }
+
+    /// Takes the messages for the next check.
+    fn fill(&mut self, mut wait: Duration) {
+        let size =
+            |one: &Message<'_>| RECORD_OVERHEAD_BYTES + one.key().map_or(0, <[u8]>::len) + one.value().map_or(0, <[u8]>::len);
+        let mut bytes = 0;
+        (self.is_confirmed, self.was_drained) = (false, false);
+        while bytes < self.held_bytes_max && !self.was_drained {
+            // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
+            let fitting = (self.held_bytes_max - bytes) * self.queue.held().len() / bytes.max(1);
+            let messages = self.queue.hold(fitting.clamp(1, BATCH), std::mem::take(&mut wait));
+            bytes += messages.iter().map(size).sum::<usize>();
+            self.was_drained = messages.is_empty();
+        }
+    }
+
+    /// The ids of the topics whose positions the held messages would move.
+    fn expected_ids(&self, intake: &Intake<'_>) -> TopicIds {
+        let moves = |one: &Message<'_>| matches!(one.error(), None | Some(RDKafkaErrorCode::PartitionEOF));
+        let runs = self.queue.held().chunk_by(Message::is_of_same_partition).filter(|run| run.iter().any(moves));
+        let partitions = runs.filter_map(|run| intake.partitions.get(&number_of(&run[0]))).filter(|one| !one.is_over());
+        let starts = partitions.map(|one| &one.split.start).filter(|start| !start.topic_id.is_empty());
+        starts.map(|start| (start.topic.clone(), start.topic_id.clone())).collect()
     }
 }
 
@@ -45,31 +86,50 @@ impl Feed for QueueFeed {
         one.and_then(|one| if is_paused { consumer.pause(&one) } else { consumer.resume(&one) }).map_err(internal)
     }
 
-    fn read(&mut self, intake: &mut Intake<'_>, mut wait: Duration) -> Result<Read> {
+    fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read> {
         if self.queue.client().has_stray() {
             let message = "the Kafka client delivered a record outside the queues of the cores";
             return Err(Diagnostic::new(Code::SourceUnavailable, message));
         }
-        while intake.taken.has_room() {
-            // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
-            let Taken { items, items_max, bytes } = intake.taken;
-            let fitting = ((POLL_BYTES - bytes) * items / bytes.max(1)).max(1);
-            let messages = self.queue.take(BATCH.min(items_max - items).min(fitting), std::mem::take(&mut wait).min(WAIT_MAX));
-            if messages.is_empty() {
-                return Ok(Read::Drained);
-            }
-            for run in messages.chunk_by(Message::is_of_same_partition) {
-                let number = offset::number(run[0].topic(), run[0].partition());
-                let deliver_all =
-                    |inlet: &mut Inlet<'_>| run.iter().try_for_each(|one| deliver(one, self.wanted, &mut self.headers, inlet));
-                intake.partition(number, deliver_all).transpose()?;
-            }
+        let deadline = Instant::now() + wait.min(WAIT_MAX);
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        if self.queue.held().is_empty() {
+            self.fill(remaining());
         }
-        Ok(Read::Full)
+        self.is_confirmed = self.is_confirmed || self.check.confirms(&self.expected_ids(intake), remaining());
+        if !self.is_confirmed {
+            return Ok(Read::Drained);
+        }
+        let mut delivered = 0;
+        for run in self.queue.held().chunk_by(Message::is_of_same_partition) {
+            if !intake.taken.has_room() {
+                break;
+            }
+            let deliver_run = |inlet: &mut Inlet<'_>| -> Result<usize> {
+                for (at, message) in run.iter().enumerate() {
+                    if !deliver(message, self.wanted, &mut self.headers, inlet)? {
+                        return Ok(at + 1);
+                    }
+                }
+                Ok(run.len())
+            };
+            delivered += intake.partition(number_of(&run[0]), deliver_run).transpose()?.unwrap_or(run.len());
+        }
+        self.queue.release(delivered);
+        Ok(if self.queue.held().is_empty() && self.was_drained { Read::Drained } else { Read::Full })
+    }
+
+    fn waits_for(&self) -> Option<String> {
+        self.check.waits_for()
     }
 }
 
-fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: &mut Inlet<'_>) -> Result<()> {
+fn number_of(message: &Message<'_>) -> u64 {
+    offset::number(message.topic(), message.partition())
+}
+
+/// Returns false if a record has filled the poll.
+fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: &mut Inlet<'_>) -> Result<bool> {
     let offset = message.offset();
     match message.error() {
         Some(RDKafkaErrorCode::PartitionEOF) => inlet.end(offset),
@@ -85,8 +145,8 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
             let (time_ms, is_append_time) = message.timestamp();
             let leader_epoch = if wanted.leader_epoch { message.leader_epoch() } else { -1 };
             let head = &Head { offset, time_ms, is_append_time, leader_epoch };
-            inlet.record(&Record { head, key: message.key(), value: message.value(), headers });
+            return Ok(inlet.record(&Record { head, key: message.key(), value: message.value(), headers }));
         }
     }
-    Ok(())
+    Ok(true)
 }

@@ -1,7 +1,8 @@
 //! Blocking work on a thread of its own, so that one slow broker doesn't hold up the others' records.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
 
 use crate::protocol::Failure;
 use crate::source::wakeup::Wakeup;
@@ -25,10 +26,15 @@ impl<T: Send + 'static> Task<T> {
 
     /// `None` while it runs.
     pub fn result(&self) -> Option<Result<T, Failure>> {
-        match self.0.try_recv() {
+        self.wait(Duration::ZERO)
+    }
+
+    /// `None` if it still runs after `timeout`.
+    pub fn wait(&self, timeout: Duration) -> Option<Result<T, Failure>> {
+        match self.0.recv_timeout(timeout) {
             Ok(result) => Some(result),
-            Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => Some(Err(Failure::Network("cannot start a thread".to_owned()))),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Err(Failure::Network("cannot start a thread".to_owned()))),
         }
     }
 }
