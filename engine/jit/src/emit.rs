@@ -18,6 +18,9 @@ pub(crate) type Bounds = (i128, i128);
 
 pub(crate) const UNBOUNDED: Bounds = (i64::MIN as i128, i64::MAX as i128);
 
+/// The sum of three such numbers fits 32 bits, and the sum of 31 of their products fits 64.
+pub(crate) const SMALL_END: i64 = 1 << 29;
+
 /// The value of an expression.
 #[derive(Clone, Copy)]
 pub(crate) struct Operand {
@@ -64,6 +67,16 @@ impl Emitter<'_, '_> {
     pub(crate) fn decline(&mut self, failed: Value, rows: Mask) {
         let failed = rows.map_or(failed, |rows| self.builder.ins().band(failed, rows));
         self.declined = self.builder.ins().bor(self.declined, failed);
+    }
+
+    /// Declines unless an integer input is within ±[`SMALL_END`]. This one check replaces most of the overflow checks.
+    pub(crate) fn expect_small(&mut self, input: usize) {
+        let (b, Operand { vector, valid, .. }) = (&mut *self.builder, self.inputs[input]);
+        let [least, most] = [-SMALL_END, SMALL_END].map(|bound| b.integers(bound));
+        let (above_least, below_most) = (b.ins().isub(vector, least), b.ins().isub(most, vector));
+        let is_outside = b.ins().bor(above_least, below_most);
+        self.decline(is_outside, valid);
+        self.inputs[input].bounds = ((-SMALL_END).into(), SMALL_END.into());
     }
 
     fn emit(&mut self, expr: &Expr, needed: Mask) -> Result<Operand, CompileError> {
@@ -286,6 +299,9 @@ impl Emitter<'_, '_> {
         let mut corners = [x_min * y_min, x_min * y_max, x_max * y_min, x_max * y_max];
         corners.sort_unstable();
         let bounds = (corners[0], corners[3]);
+        if [x_min, x_max, y_min, y_max].into_iter().all(|bound| i32::try_from(bound).is_ok()) {
+            return Operand::integer(b.multiply_low_halves(left.vector, right.vector), valid, bounds);
+        }
         if !may_overflow(bounds) {
             return Operand::integer(b.ins().imul(left.vector, right.vector), valid, bounds);
         }

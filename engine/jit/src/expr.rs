@@ -143,6 +143,18 @@ impl Expr {
         1 + self.operands().into_iter().map(Self::nodes).sum::<usize>()
     }
 
+    /// Whether an input is part of a factor of some product.
+    pub(crate) fn multiplies(&self, input: usize) -> bool {
+        match self {
+            Self::Binary(Binary::Multiply, ..) => self.reads(input),
+            _ => self.operands().into_iter().any(|operand| operand.multiplies(input)),
+        }
+    }
+
+    fn reads(&self, input: usize) -> bool {
+        *self == Self::Input(input) || self.operands().into_iter().any(|operand| operand.reads(input))
+    }
+
     fn operands(&self) -> Vec<&Self> {
         match self {
             Self::Input(_) | Self::Null(_) | Self::Boolean(_) | Self::Integer(_) | Self::Float(_) => Vec::new(),

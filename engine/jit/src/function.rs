@@ -25,6 +25,8 @@ pub(crate) struct Definition<'a> {
     pub outputs: &'a [(&'a Expr, Layout)],
     /// Without it, the inputs have no NULLs.
     pub reads_validity: bool,
+    /// Integer inputs that it [expects to be small](Emitter::expect_small).
+    pub small_inputs: &'a [usize],
 }
 
 /// The addresses of a column.
@@ -126,6 +128,7 @@ fn block(
         }
         emitter.inputs.push(input);
     }
+    definition.small_inputs.iter().for_each(|input| emitter.expect_small(*input));
     let mut bitmaps: Vec<(Value, Variable)> = Vec::new();
     let mut writes_validity = Vec::with_capacity(outputs.len());
     for (((expr, layout), column), [values, validity]) in definition.outputs.iter().zip(outputs).zip(collected) {

@@ -31,6 +31,8 @@ pub(crate) trait Lanes {
     fn join(&mut self, lanes: [Value; LANES]) -> Value;
     /// The bytes of `first` and then `second` at the positions that `source` gives.
     fn pick_bytes(&mut self, first: Value, second: Value, source: impl Fn(usize) -> usize) -> Value;
+    /// The product of integers that fit 32 bits, for which CPUs have a vector instruction.
+    fn multiply_low_halves(&mut self, left: Value, right: Value) -> Value;
     /// Loads and widens two values. For 128-bit integers, it also returns the mask of those that don't fit a lane.
     fn load_lanes(&mut self, layout: Layout, address: Value) -> (Value, Option<Value>);
     /// Narrows and stores two values.
@@ -94,6 +96,15 @@ impl Lanes for FunctionBuilder<'_> {
         let positions = self.func.dfg.immediates.push((0..VECTOR_BYTES).map(|at| source(at) as u8).collect());
         let picked = self.ins().shuffle(first, second, positions);
         self.reinterpret(I64X2, picked)
+    }
+
+    fn multiply_low_halves(&mut self, left: Value, right: Value) -> Value {
+        let [left, right] = [left, right].map(|vector| {
+            let packed = self.pick_bytes(vector, vector, |at| at / 4 % LANES * 8 + at % 4);
+            let packed = self.reinterpret(I32X4, packed);
+            self.ins().swiden_low(packed)
+        });
+        self.ins().imul(left, right)
     }
 
     fn load_lanes(&mut self, layout: Layout, address: Value) -> (Value, Option<Value>) {

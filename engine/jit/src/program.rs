@@ -2,6 +2,7 @@
 #![expect(unsafe_code, reason = "calls generated code")]
 
 use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use arrow::array::{Array, ArrayRef};
 use arrow::buffer::MutableBuffer;
@@ -11,6 +12,9 @@ use crate::code::Code;
 use crate::columns::{self, BLOCK_ROWS, InputBuffer, Layout};
 use crate::expr::Expr;
 use crate::function::Definition;
+
+/// After a batch with a large factor, so many go straight to the general code.
+const GENERAL_BATCHES: u32 = 64;
 
 /// Why there is no program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +30,11 @@ pub enum CompileError {
 pub struct Program {
     inputs: Vec<(DataType, Layout)>,
     outputs: Vec<(DataType, Layout)>,
-    without_nulls: Code,
-    with_nulls: Code,
+    /// For inputs without NULLs, and with them.
+    general: [Code; 2],
+    /// The same if the integer inputs of products are small. Checking a product for overflow takes it out of its vector.
+    for_small_factors: Option<[Code; 2]>,
+    general_batches_left: AtomicU32,
 }
 
 impl Program {
@@ -37,10 +44,18 @@ impl Program {
         let read: Vec<Layout> = inputs.iter().map(layout).collect::<Result<_, _>>()?;
         let written: Vec<(&Expr, Layout)> =
             outputs.iter().map(|(expr, data_type)| Ok((expr, layout(data_type)?))).collect::<Result<_, _>>()?;
-        let code = |reads_validity| Code::compile(Definition { inputs: &read, outputs: &written, reads_validity });
+        let codes = |small_inputs: &[usize]| -> Result<_, CompileError> {
+            let code =
+                |reads_validity| Code::compile(Definition { inputs: &read, outputs: &written, reads_validity, small_inputs });
+            Ok([code(false)?, code(true)?])
+        };
+        let is_factor =
+            |at: &usize| matches!(read[*at], Layout::Integer(8..)) && outputs.iter().any(|(expr, _)| expr.multiplies(*at));
+        let factors = Vec::from_iter((0..read.len()).filter(is_factor));
         Ok(Self {
-            without_nulls: code(false)?,
-            with_nulls: code(true)?,
+            general: codes(&[])?,
+            for_small_factors: (!factors.is_empty()).then(|| codes(&factors)).transpose()?,
+            general_batches_left: AtomicU32::new(0),
             inputs: inputs.iter().cloned().zip(read).collect(),
             outputs: outputs.iter().zip(written).map(|((_, data_type), (_, layout))| (data_type.clone(), layout)).collect(),
         })
@@ -54,8 +69,21 @@ impl Program {
         if inputs.len() != self.inputs.len() || !inputs.iter().zip(&self.inputs).all(is_expected) {
             return None;
         }
+        if let Some(codes) = &self.for_small_factors
+            && self.general_batches_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
+        {
+            match self.run_codes(codes, inputs, rows) {
+                None => self.general_batches_left.store(GENERAL_BATCHES, Relaxed),
+                outputs => return outputs,
+            }
+        }
+        self.run_codes(&self.general, inputs, rows)
+    }
+
+    /// `codes` are this program's, and [`Self::run`] has checked `inputs`.
+    fn run_codes(&self, codes: &[Code; 2], inputs: &[ArrayRef], rows: usize) -> Option<Vec<ArrayRef>> {
         let has_nulls = inputs.iter().any(|array| array.null_count() > 0);
-        let code = if has_nulls { &self.with_nulls } else { &self.without_nulls };
+        let code = &codes[usize::from(has_nulls)];
         let (full_blocks, blocks) = (rows / BLOCK_ROWS, rows.div_ceil(BLOCK_ROWS));
 
         let mut read: Vec<Option<InputBuffer>> = Vec::with_capacity(2 * inputs.len());
@@ -108,6 +136,7 @@ mod tests {
     use arrow::array::{Int32Array, Int64Array};
 
     use super::*;
+    use crate::emit::SMALL_END;
     use crate::expr::{Binary, Comparison};
 
     fn integers(values: impl IntoIterator<Item = Option<i64>>) -> ArrayRef {
@@ -140,6 +169,24 @@ mod tests {
         let is_zero = Expr::Input(0).binary(Binary::Compare(Comparison::Equal), Expr::Integer(0));
         let program = compile(Expr::Case(vec![(is_zero, Expr::Integer(-1))], Box::new(quotient()))).unwrap();
         assert_eq!(program.run(&[integers([Some(0), None, Some(8)])], 3), Some(vec![integers([Some(-1), None, Some(125)])]));
+    }
+
+    #[test]
+    fn products_are_exact_on_both_sides_of_the_limit_for_small_factors() {
+        let times = |factor| Expr::Input(0).binary(Binary::Multiply, Expr::Integer(factor));
+        // Four times the limit no longer fits 32 bits.
+        for factor in [3, 4, 32] {
+            let program = compile(times(factor).binary(Binary::Multiply, times(-1))).unwrap();
+            for value in [0, -7, SMALL_END, -SMALL_END, SMALL_END + 1, -SMALL_END - 1, 1 << 32, i64::MAX, i64::MIN] {
+                let product = value.checked_mul(-factor).and_then(|left| left.checked_mul(value));
+                for other in [None, Some(1)] {
+                    program.general_batches_left.store(0, Relaxed);
+                    let expected = product.map(|product| vec![integers([other.map(|_| -factor), Some(product)])]);
+                    assert_eq!(program.run(&[integers([other, Some(value)])], 2), expected, "{factor}, {value}");
+                    assert_eq!(program.general_batches_left.load(Relaxed) == 0, (-SMALL_END..=SMALL_END).contains(&value));
+                }
+            }
+        }
     }
 
     #[test]
