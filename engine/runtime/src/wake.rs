@@ -5,6 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+/// The timeout of a thread that is woken for everything that it waits for. A short one would cost an idle job CPU.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Lets one thread sleep until another has something for it.
 ///
 /// The sleeper sets its flag, then rechecks for work; a waker publishes its work, then checks the flag. With the two fences at

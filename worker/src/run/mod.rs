@@ -39,6 +39,9 @@ use crate::workers;
 
 /// How often the progress is updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same once no row has moved for [`IDLE_AFTER`]. These polls would be a third of an idle job's CPU.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// How often `--log json` gets a line.
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a log that is not a terminal gets a line.
@@ -285,6 +288,7 @@ fn drive(
     let socket = Socket::open().ok().map(|socket| socket.with_directory(directory.as_deref()));
     let mut sampled = (Instant::now(), Sample::of(&file.name, job));
     let mut waits = Waits::default();
+    let (mut rows, mut moved) = (0, Instant::now());
     while !job.is_settled() {
         if let Some(text) = startup.update(job.is_open(), job.progress().elapsed) {
             screen.say(console, &text);
@@ -298,7 +302,8 @@ fn drive(
             screen.set_bottleneck(&now, &sampled.1);
             sampled = (Instant::now(), now);
         }
-        match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(POLL_INTERVAL)) {
+        let pause = if is_stopping || moved.elapsed() < IDLE_AFTER { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+        match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(pause)) {
             Ok(_) if !is_stopping => {
                 is_stopping = true;
                 screen.say(console, "stopping: draining rows to the sinks (press Ctrl-C again to abort)");
@@ -318,7 +323,7 @@ fn drive(
                 return (summary(file, cores, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
+            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(pause),
         }
         if !is_stopping && socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
             is_stopping = true;
@@ -340,6 +345,9 @@ fn drive(
         events.take().iter().for_each(|text| screen.say(console, text));
         waits.changes(&job.connectors()).iter().for_each(|text| screen.say(console, text));
         let now = job.progress();
+        if std::mem::replace(&mut rows, now.nodes.iter().map(|node| node.rows_in).sum::<u64>()) != rows {
+            moved = Instant::now();
+        }
         screen.show(console, &totals.observe(&now, &job.connectors()), &now);
     }
     drop(screen);

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord, State};
 
 use super::Directory;
 use super::directory::{UNDO_FOLDER, table_folder};
 use super::manifest::CoreNote;
-use super::publisher::{Batch, POLL_INTERVAL, Publisher, Tables, aborted};
+use super::publisher::{Batch, Publisher, Tables, aborted};
 use super::remote::Remote;
 use super::revisions::{Revisions, table_of};
 use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkRef, SourceRef};
@@ -24,6 +24,7 @@ use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, at_node};
 use crate::job::options::JobOptions;
+use crate::wake::{IDLE_TIMEOUT, Wake};
 
 /// Collects this worker's part of each checkpoint, and stores and publishes it.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ pub(crate) struct Coordinator {
     held: (AtomicU64, AtomicI64),
     collected: Mutex<Collected>,
     /// Notified when a core or sink has added to `collected`.
-    delivered: Condvar,
+    delivered: Wake,
 }
 
 #[derive(Debug)]
@@ -169,7 +170,7 @@ impl Coordinator {
                 positions: vec![vec![Position::new(); placement.cores()]; followers.len()],
                 stored: state.checkpoint.clone(),
             }),
-            delivered: Condvar::new(),
+            delivered: Wake::default(),
             followers,
             directory,
         })
@@ -292,7 +293,7 @@ impl Coordinator {
     /// Adds to this worker's part.
     fn deliver(&self, add: impl FnOnce(&mut Collected)) {
         add(&mut self.collected());
-        self.delivered.notify_all();
+        self.delivered.notify();
     }
 
     /// Waits until this worker's part of checkpoint `version` is durable, and returns its report.
@@ -301,12 +302,17 @@ impl Coordinator {
             core.sinks.iter().all(|sink| *sink >= core.tables.version)
                 && (core.tables.version >= version || core.ending.is_some())
         };
+        let are_ready = || self.collected().cores.iter().all(is_ready);
+        // An abort unparks the driver's thread, too.
+        self.delivered.attach();
         let mut collected = self.collected();
         while !collected.cores.iter().all(is_ready) {
             if self.control.is_aborted() {
                 return Err(aborted());
             }
-            collected = self.delivered.wait_timeout(collected, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            drop(collected);
+            self.delivered.sleep(IDLE_TIMEOUT, are_ready);
+            collected = self.collected();
         }
         let endings: Option<Vec<Ending>> = collected.cores.iter().map(|core| core.ending).collect();
         let ending = endings.map(|all| if all.contains(&Ending::Stopped) { Ending::Stopped } else { Ending::Finished });

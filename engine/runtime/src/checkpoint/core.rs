@@ -366,7 +366,8 @@ impl Captured {
 
     fn next_before(&self, control: &Control, deadline: Option<Instant>) -> Result<ToWriter, RecvTimeoutError> {
         let next = loop {
-            match self.blocks.recv_timeout(Duration::from_millis(100)) {
+            // After an abort, the core ends and closes the channel.
+            match self.blocks.recv_timeout(SCRUB_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) if control.is_aborted() => return Err(RecvTimeoutError::Disconnected),
                 Err(RecvTimeoutError::Timeout) if deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
                 received => break received?,

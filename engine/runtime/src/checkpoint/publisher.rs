@@ -19,13 +19,14 @@ use crate::connect::{SinkRef, WriteHistory};
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::Graph;
 use crate::job::control::{Control, at_node};
+use crate::wake::IDLE_TIMEOUT;
 
 /// A worker's unpublished output, beyond which the job waits. It also waits once that exceeds the volume's free space.
 const QUEUE_BYTES_MAX: u64 = 1 << 30;
 /// Likewise for the number of pieces, as each manifest lists them all.
 const QUEUE_PIECES_MAX: usize = 20_000;
 /// How often a waiting thread checks for an abort.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pieces by node name, as a manifest has them.
 type NamedPieces = Vec<(String, Vec<String>)>;
@@ -169,7 +170,8 @@ impl Publisher {
     /// Commits batches until the queue is closed, and calls `published` after each.
     pub fn run(&self, history: &WriteHistory, published: impl Fn(&Batch) -> Result<()>) -> Result<()> {
         loop {
-            let next = self.wait_until(|queue| queue.is_closed || queue.sending.is_some())?.sending.clone();
+            // The driver closes the queue after an abort.
+            let next = self.wait_until(IDLE_TIMEOUT, |queue| queue.is_closed || queue.sending.is_some())?.sending.clone();
             let Some(batch) = next else { return Ok(()) };
             history.begin_publishing(batch.time_us);
             self.tables.commit(&batch, |table| self.current.store(table, Ordering::Relaxed))?;
@@ -186,7 +188,7 @@ impl Publisher {
     }
 
     pub fn wait_until_empty(&self) -> Result<()> {
-        self.wait_until(|queue| queue.sending.is_none()).map(drop)
+        self.wait_until(POLL_INTERVAL, |queue| queue.sending.is_none()).map(drop)
     }
 
     /// Waits while the queue is full. A single batch never fills it. `volume` is where the outboxes are.
@@ -211,18 +213,18 @@ impl Publisher {
         );
         tracing::warn!("sink `{sink}` is waiting for {what}");
         self.control.checkpoints.set_full_queue(Some((sink.clone(), what)));
-        let waited = self.wait_until(|queue| queue.waiting.is_none()).map(drop);
+        let waited = self.wait_until(POLL_INTERVAL, |queue| queue.waiting.is_none()).map(drop);
         self.control.checkpoints.set_full_queue(None);
         waited
     }
 
-    fn wait_until(&self, holds: impl Fn(&Queue) -> bool) -> Result<MutexGuard<'_, Queue>> {
+    fn wait_until(&self, poll: Duration, holds: impl Fn(&Queue) -> bool) -> Result<MutexGuard<'_, Queue>> {
         let mut queue = self.queue();
         while !self.control.is_aborted() {
             if holds(&queue) {
                 return Ok(queue);
             }
-            queue = self.changed.wait_timeout(queue, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            queue = self.changed.wait_timeout(queue, poll).unwrap_or_else(PoisonError::into_inner).0;
         }
         Err(aborted())
     }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
 use arrow::array::UInt32Array;
 use arrow::compute::take_record_batch;
@@ -23,7 +22,7 @@ use crate::graph::{NodeSpec, SinkSpec};
 use crate::ids::Epoch;
 use crate::job::control::{Control, IoThread};
 use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy};
-use crate::wake::Wake;
+use crate::wake::{IDLE_TIMEOUT, Wake};
 
 /// Maximum commands queued for a writer's thread.
 const COMMANDS_MAX: usize = 64;
@@ -397,8 +396,6 @@ fn next_command(commands: &mut Consumer<Command>, io: &IoShared, control: &Contr
         if io.closed.load(Ordering::Acquire) && commands.is_empty() {
             return None;
         }
-        io.wake.sleep(Duration::from_millis(100), || {
-            !commands.is_empty() || io.closed.load(Ordering::Acquire) || control.is_aborted()
-        });
+        io.wake.sleep(IDLE_TIMEOUT, || !commands.is_empty() || io.closed.load(Ordering::Acquire) || control.is_aborted());
     }
 }
