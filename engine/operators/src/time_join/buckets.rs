@@ -292,10 +292,7 @@ impl Buckets {
                     newest_us => self.cover(newest_us),
                 }
             }
-            for (at, hash) in expired.hashes.iter().enumerate() {
-                table.prefetch(&expired.hashes[at..]);
-                table.remove(*hash, expired.key(at));
-            }
+            table.remove_all(&expired.as_batch());
             if self.cursor.is_none() {
                 break;
             }

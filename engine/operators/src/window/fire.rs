@@ -384,10 +384,7 @@ impl WindowAggregate {
                     cx.shard.point(table, width).find(&dead, &mut found);
                     let records: Vec<RecordRef> = found.into_iter().flatten().collect();
                     self.aggregates.forget(cx.shard, table, &records);
-                    let groups = cx.shard.point(table, width);
-                    for i in 0..dead.len() {
-                        groups.remove(dead.hashes[i], dead.key(i));
-                    }
+                    cx.shard.point(table, width).remove_all(&dead);
                 }
                 After::Drop { table } => self.panes.drop_table(cx.shard, table),
             }

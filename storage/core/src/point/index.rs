@@ -12,8 +12,6 @@
 //! bits of the tag aren't implied by the bucket. An insert splits two buckets while the index grows, a removal merges two while it shrinks,
 //! and memory comes in segments of at most 2 MiB, so no operation pauses for the size of the table.
 
-use smallvec::SmallVec;
-
 use super::TableLayout;
 use crate::bugs::{self, Bug};
 use crate::raw::{Buffer, matching_tags};
@@ -75,7 +73,13 @@ fn is_empty(bucket: &Bucket, slot: usize) -> bool {
 
 /// The entries that aren't empty.
 fn words(bucket: &Bucket) -> impl Iterator<Item = u64> {
-    (0..SLOTS).filter(|slot| !is_empty(bucket, *slot)).map(|slot| word(bucket, slot))
+    // A mask instead of a branch for each slot, which would be unpredictable.
+    let mut used = (0..SLOTS).fold(0_u32, |used, slot| used | u32::from(!is_empty(bucket, slot)) << slot);
+    std::iter::from_fn(move || {
+        let slot = used.trailing_zeros() as usize;
+        used &= used.checked_sub(1)?;
+        Some(word(bucket, slot))
+    })
 }
 
 /// The overflow bucket's number plus one, or 0.
@@ -424,46 +428,38 @@ impl Index {
         set_link(bucket, head);
     }
 
-    /// Takes all words out of a bucket's chain.
-    fn drain(&mut self, id: usize, drained: &mut SmallVec<[u64; 24]>) {
-        let bucket = self.buckets.get_mut(id);
-        drained.extend(words(bucket));
-        let mut next = link(bucket);
-        *bucket = EMPTY;
+    /// Frees the overflow buckets from `next` on, and puts each of their words into the bucket that `target` gives.
+    fn move_overflow(&mut self, mut next: u64, target: impl Fn(u64) -> usize) {
         while next != 0 {
-            let bucket = self.overflow.get_mut(next as usize - 1);
-            drained.extend(words(bucket));
-            let after = link(bucket);
-            set_link(bucket, self.overflow_free);
-            self.overflow_free = next;
-            next = after;
+            let freed = self.overflow.get_mut(next as usize - 1);
+            let bucket = *freed;
+            set_link(freed, std::mem::replace(&mut self.overflow_free, next));
+            words(&bucket).for_each(|word| self.put_word(target(word), word));
+            next = link(&bucket);
         }
     }
 
     fn split_one(&mut self, hash_of: &impl Fn(u64) -> u64) {
-        let (from, bit) = (self.split, 1_u64 << self.level);
-        let mut words = SmallVec::new();
-        self.drain(from, &mut words);
-        let to = self.buckets.push();
-        debug_assert_eq!(to, from + (1 << self.level));
-        let (mut filled_from, mut filled_to) = (0, 0);
+        let (ids, bit) = ([self.split, self.buckets.push()], 1_u64 << self.level);
+        debug_assert_eq!(ids[1], ids[0] + (1 << self.level));
         let in_tag = self.level.checked_sub(TAG_SHIFT).filter(|b| self.tag_mask >> b & 1 == 1);
-        for word in words {
+        let half_of = |word: u64| {
             let goes_up = match in_tag {
                 Some(tag_bit) => word >> (ADDRESS_BITS + tag_bit) & 1 == 1,
-                None => hash_of(word & ADDRESS_MASK) & bit != 0,
+                None => word != 0 && hash_of(word & ADDRESS_MASK) & bit != 0,
             };
-            // Both are empty, so the next slots are known: searching what was just stored would stall.
-            let (id, filled) =
-                if goes_up != bugs::is_on(Bug::SplitsWrong) { (to, &mut filled_to) } else { (from, &mut filled_from) };
-            match *filled {
-                SLOTS => self.put_word(id, word),
-                slot => {
-                    set_word(self.buckets.get_mut(id), slot, word);
-                    *filled += 1;
-                }
-            }
+            usize::from(goes_up != bugs::is_on(Bug::SplitsWrong))
+        };
+        // Entries keep their slots, so that no branch depends on a hash.
+        let (bucket, mut halves) = (*self.buckets.get(ids[0]), [EMPTY; 2]);
+        for slot in 0..SLOTS {
+            let word = word(&bucket, slot);
+            set_word(&mut halves[half_of(word)], slot, word);
         }
+        for (id, half) in ids.into_iter().zip(halves) {
+            *self.buckets.get_mut(id) = half;
+        }
+        self.move_overflow(link(&bucket), |word| ids[half_of(word)]);
         self.split += 1;
         if self.split == 1 << self.level {
             self.level += 1;
@@ -481,12 +477,10 @@ impl Index {
         }
         self.split -= 1;
         self.sizes_changed();
-        let mut words = SmallVec::new();
-        self.drain(self.split + (1 << self.level), &mut words);
+        let (into, bucket) = (self.split, *self.buckets.get(self.split + (1 << self.level)));
         self.buckets.pop();
-        for word in words {
-            self.put_word(self.split, word);
-        }
+        words(&bucket).for_each(|word| self.put_word(into, word));
+        self.move_overflow(link(&bucket), |_| into);
     }
 
     /// Calls `f` on the entry of `address` under `hash`.

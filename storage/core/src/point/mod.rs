@@ -34,7 +34,7 @@ const BUCKETS_AHEAD: usize = 24;
 const RECORDS_AHEAD: usize = 12;
 /// Prefetch distances for [`PointTable::prefetch`], whose callers do more work per key: its bucket, its record's header, the
 /// whole record.
-const STAGES_AHEAD: [usize; 3] = [9, 6, 3];
+const STAGES_AHEAD: [usize; 3] = [16, 6, 3];
 /// Ring of prefetched addresses; a power of two above `RECORDS_AHEAD`.
 const PREFETCH_RING_LEN: usize = 16;
 /// Records that a removal may visit to compact. On a page that is one third waste, one record is reclaimed in three visits, so
@@ -537,6 +537,17 @@ impl PointTable {
         self.compact();
         self.settle();
         true
+    }
+
+    /// Removes keys whose records were just read. Only their buckets are prefetched.
+    pub fn remove_all(&mut self, keys: &KeyBatch<'_>) {
+        keys.hashes.iter().take(BUCKETS_AHEAD).for_each(|hash| self.index.prefetch(*hash));
+        for (i, hash) in keys.hashes.iter().enumerate() {
+            if let Some(ahead) = keys.hashes.get(i + BUCKETS_AHEAD) {
+                self.index.prefetch(*ahead);
+            }
+            self.remove(*hash, keys.key(i));
+        }
     }
 
     /// Removes all keys and frees their memory.
