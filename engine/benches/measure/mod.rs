@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use tiderace_engine::Pipeline;
 use tiderace_engine::connect::blackhole;
 use tiderace_engine::error::Diagnostics;
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_engine::runtime::JobOptions;
 
 /// The bound on state: joins keep every bid.
 const MEMORY_BYTES: usize = 12 << 30;
@@ -84,7 +85,19 @@ pub fn run(plan: Result<JobPlan, Diagnostics>, cores: usize, sink: &str) {
 fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing> {
     let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
     let interval_ms = plan.settings.tick.as_millis() as u64;
-    let job = Job::start(plan.graph, JobOptions { cores, interval_ms, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
+    if plan.settings.checkpoint_directory.is_some() {
+        return Err(Missing::Failed("this benchmark takes no checkpoints; use make bench-state".to_owned()));
+    }
+    let options = JobOptions {
+        cores,
+        interval_ms,
+        memory_bytes: plan.settings.memory_bytes.unwrap_or(MEMORY_BYTES),
+        state_directory: plan.settings.state_directory.clone(),
+        io_uring: plan.settings.io_uring,
+        ..JobOptions::default()
+    };
+    let pipeline = Pipeline::run(plan, options);
+    let job = pipeline.job();
     let mut state_bytes = 0;
     let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
     let mut looked = start;
