@@ -17,7 +17,7 @@ EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust test-postgres-versions check-arm64 test-package e2e e2e-core
 .PHONY: deploy release lint-workflows test-release test-deploy
-.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -25,11 +25,12 @@ help: ## Show this list
 setup: ## Check for the compiler and tools; as root, install missing Debian packages
 	@.ci/setup
 
-services: ## Also install the servers that connector tests use: Kafka, a schema registry, PostgreSQL, an S3 store
+services: ## Also install the servers that connector tests use: Kafka, a schema registry, PostgreSQL, Redis, an S3 store
 	@.ci/setup services
 	@e2e/services/kafka.sh install
 	@e2e/services/schema-registry.sh install
 	@e2e/services/postgres.sh install
+	@e2e/services/redis.sh install
 	@e2e/services/s3.sh install
 
 run: setup ## Build in release mode and run an example job
@@ -163,6 +164,10 @@ bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log ap
 bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka broker (KAFKA="--records 500000")
 	cargo build --release --locked --bin tiderace
 	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
+
+bench-lakes: setup ## Measure lookups and upserts with a local Redis
+	cargo build --release --locked --bin tiderace
+	engine/connectors/redis/bench $(TIDERACE)
 
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace

@@ -14,6 +14,8 @@ const FEATURES: &[fn(Connectors) -> Connectors] = &[
     tiderace_kafka::register,
     #[cfg(feature = "postgres")]
     tiderace_postgres::register,
+    #[cfg(feature = "redis")]
+    tiderace_redis::register,
     #[cfg(feature = "schemas")]
     tiderace_schemas::register,
 ];

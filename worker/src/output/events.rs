@@ -16,10 +16,11 @@ use super::layout::printable;
 
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
-const TARGETS: [(&str, Level); 6] = [
+const TARGETS: [(&str, Level); 7] = [
     ("tiderace_connect", Level::WARN),
     ("tiderace_kafka", Level::INFO),
     ("tiderace_postgres", Level::INFO),
+    ("tiderace_redis", Level::INFO),
     ("tiderace_runtime::checkpoint::remote", Level::WARN),
     ("tiderace_runtime::cores::affinity", Level::WARN),
     ("tiderace_schemas", Level::INFO),

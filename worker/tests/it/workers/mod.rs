@@ -9,8 +9,10 @@ mod orders;
 mod pods;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
+mod redis;
 mod serve;
-#[cfg(all(feature = "kafka", feature = "postgres"))]
+#[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod targets;
 mod transfer;
 

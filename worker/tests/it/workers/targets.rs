@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::kafka::Broker;
 use super::postgres::Server;
+use super::redis::Redis;
 use super::{holds, signal, until};
 
 /// Each has the columns `id` and `v`. The last two give many rows for a key, all equal; `statements` has an INSERT for each branch.
@@ -21,9 +22,10 @@ const QUERIES: [(&str, &str); 4] = [
     ("statements", "SELECT id, 0 AS v FROM t WHERE v = 0 UNION ALL SELECT k AS id, 0 AS v FROM t WHERE v = 1"),
 ];
 /// Name, options, and whether rows appear only with a checkpoint.
-const SINKS: [(&str, &str, bool); 6] = [
+const SINKS: [(&str, &str, bool); 7] = [
     ("jdbc", "'connector' = 'jdbc'", true),
     ("jdbc_buffered", "'connector' = 'jdbc', 'sink.buffer-flush.interval' = '50 ms'", false),
+    ("redis", "'connector' = 'redis', 'data-type' = 'hash'", true),
     ("upsert", "'connector' = 'upsert-kafka', 'value.format' = 'json'", false),
     ("upsert_none", "'connector' = 'upsert-kafka', 'value.format' = 'json', 'sink.delivery-guarantee' = 'none'", false),
     ("upsert_once", "'connector' = 'upsert-kafka', 'value.format' = 'json', 'sink.delivery-guarantee' = 'exactly-once'", true),
@@ -41,10 +43,11 @@ impl Drop for Run {
     }
 }
 
-fn job(postgres: u16, kafka: u16) -> String {
+fn job(postgres: u16, kafka: u16, redis: u16) -> String {
     let login = "'username' = 'tiderace', 'password' = 'tiderace'";
     let jdbc = format!("'url' = 'jdbc:postgresql://127.0.0.1:{postgres}/tiderace', {login}, 'table-name' = 'targets'");
     let topic = format!("'topic' = 'targets', 'properties.bootstrap.servers' = '127.0.0.1:{kafka}', 'key.format' = 'json'");
+    let keys = format!("'url' = 'redis://127.0.0.1:{redis}'");
     // Checkpoints are taken only at a start and a stop, so every kill loses changes that were written.
     let mut sql = format!(
         "SET 'checkpoint.interval' = '1 h';
@@ -54,7 +57,11 @@ fn job(postgres: u16, kafka: u16) -> String {
     );
     for (sink, options, _) in SINKS {
         for (name, query) in QUERIES {
-            let address = if sink.starts_with("jdbc") { &jdbc } else { &topic };
+            let address = match sink {
+                "jdbc" | "jdbc_buffered" => &jdbc,
+                "redis" => &keys,
+                _ => &topic,
+            };
             write!(
                 sql,
                 "CREATE TABLE {sink}_{name} (target STRING, id INT, v BIGINT, PRIMARY KEY (target, id) NOT ENFORCED)
@@ -111,7 +118,7 @@ fn compacted(records: &Path) -> Rows {
 
 #[test]
 fn every_target_equals_the_batch_answer_after_kills() {
-    let (server, mut broker) = (Server::start(), Broker::start());
+    let (server, mut broker, redis) = (Server::start(), Broker::start(), Redis::start());
     let (folder, mut seed) = (server.home.path(), 1);
     broker.create_topics(["targets"]);
     let consumer = "consumer.ConsoleConsumer --topic targets --from-beginning --isolation-level read_committed \
@@ -122,7 +129,7 @@ fn every_target_equals_the_batch_answer_after_kills() {
         "CREATE TABLE t (id int PRIMARY KEY, k int, v bigint); ALTER TABLE t REPLICA IDENTITY FULL;
          CREATE TABLE targets (target text, id int, v bigint, PRIMARY KEY (target, id))",
     );
-    std::fs::write(folder.join("job.sql"), job(server.port, broker.port)).unwrap();
+    std::fs::write(folder.join("job.sql"), job(server.port, broker.port, redis.port)).unwrap();
     let notes = || std::fs::read_to_string(folder.join("stderr")).unwrap();
     let await_targets = |has_checkpoint: bool| {
         let sinks = SINKS.iter().filter(|(.., needs_checkpoint)| has_checkpoint || !needs_checkpoint);
@@ -133,6 +140,7 @@ fn every_target_equals_the_batch_answer_after_kills() {
         until("the targets to equal the batch answer", || {
             let mut found = compacted(&folder.join("records"));
             found.extend(selected(&server, "TABLE targets"));
+            found.extend(redis.rows("redis_"));
             found.retain(|(target, _), _| targets.iter().any(|(judged, _)| judged == target));
             let wrong = found.keys().chain(expected.keys()).filter(|key| found.get(key) != expected.get(key));
             holds(found == expected, (format!("{:?}", wrong.collect::<Vec<_>>()), notes()))
@@ -144,6 +152,8 @@ fn every_target_equals_the_batch_answer_after_kills() {
         ("--cores=2", Signal::KILL),
         ("--cores=1", Signal::KILL),
         ("--cores=1 --workers=2", Signal::KILL),
+        ("--cores=1 --workers=3", Signal::KILL),
+        ("--cores=1 --workers=3", Signal::TERM),
         ("--cores=2", Signal::TERM),
     ];
     for (round, (shape, end)) in rounds.into_iter().enumerate() {

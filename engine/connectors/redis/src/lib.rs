@@ -1,0 +1,29 @@
+//! The connector `redis`: a lookup table and an upsert sink.
+//!
+//! See `docs/design/redis.md` for why the keys are right after a crash.
+
+mod client;
+mod key;
+mod layout;
+mod lookup;
+mod options;
+mod sink;
+
+use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors};
+
+const SPEC: ConnectorSpec = ConnectorSpec {
+    name: "redis",
+    doc: "Looks up or writes Redis strings or hashes by primary key.",
+    options: options::OPTIONS,
+    takes_format: false,
+    takes_partitions: false,
+    source: Some(lookup::plan),
+    sink: Some(sink::plan),
+    metadata: &[],
+};
+
+/// Adds `redis`.
+#[must_use]
+pub fn register(connectors: Connectors) -> Connectors {
+    connectors.with_connector(Connector::new(&SPEC).of_running(options::RUNTIME_OPTIONS).with_records())
+}

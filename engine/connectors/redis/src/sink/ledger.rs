@@ -1,0 +1,218 @@
+//! A run's right to write a table, and its record of what Redis must have.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::{JobRun, WriteStamp};
+
+use super::markers::{Commit, Fence, MarkerKeys, Markers};
+use super::settings::Settings;
+use super::{change, history};
+use crate::client::{Attempt, Commands, Connection, Fault};
+use crate::options::ALLOW_LOSS;
+
+/// A transaction blocks all other clients, so it ends with the row that reaches one of these limits.
+pub(super) const TRANSACTION_ROWS_MAX: usize = 1024;
+pub(super) const TRANSACTION_BYTES_MAX: usize = 1 << 20;
+/// A claim is repeated when a write of the earlier run interrupts it.
+const CLAIM_ATTEMPTS_MAX: usize = 1000;
+
+/// Changes that are published together.
+pub(super) struct Batch<'a> {
+    pub(super) number: u64,
+    pub(super) stamp: Option<WriteStamp>,
+    /// Visits the records, in the same order each time.
+    pub(super) records: &'a dyn Fn(&mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()>,
+}
+
+#[derive(Clone)]
+pub(super) struct Ledger {
+    settings: Arc<Settings>,
+    pub(super) keys: MarkerKeys,
+    token: u64,
+    /// Otherwise each run counts its batches from 1.
+    has_checkpoints: bool,
+    fence: Option<Fence>,
+    /// What the claim replaced. A deposed run never claims again, so these only return if Redis loses the claim.
+    replaced: Markers,
+    /// The last batch that can't be sent again.
+    pub(super) confirmed: u64,
+}
+
+impl Ledger {
+    /// `sent` is the last checkpoint that the outbox has published.
+    pub(super) fn new(settings: &Arc<Settings>, run: &JobRun, sent: u64) -> Self {
+        let generation = run.generation();
+        let token = generation.map_or_else(|| RandomState::new().hash_one(0), |generation| generation.token);
+        let job = generation.map_or_else(|| format!("{token:x}"), |generation| generation.job.clone());
+        let id = run.checkpoints.as_ref().map_or(job.as_str(), |checkpoints| &checkpoints.job);
+        let lineage = run.write_history().map_or(id, |history| history.job());
+        // A job without a UID is known by its checkpoints, whose ID changes with a rewind.
+        let fence = settings.fence_key(if job == id { lineage } else { &job });
+        Self {
+            settings: settings.clone(),
+            keys: MarkerKeys { commit: settings.commit_key(id), fence, stamp: settings.stamp_key(lineage) },
+            token,
+            has_checkpoints: run.checkpoints.is_some(),
+            fence: generation.filter(|_| settings.is_fenced).map(|of| Fence { series: of.series, run: of.run, token }),
+            replaced: Markers::default(),
+            confirmed: sent,
+        }
+    }
+
+    /// The same run's ledger for the output that another revision has left; `commit` is that revision's record.
+    pub(super) fn of_revision(&self, job: &str, commit: Commit) -> Self {
+        let mut ledger = self.clone();
+        (ledger.keys.commit, ledger.replaced.commit, ledger.confirmed) =
+            (self.settings.commit_key(job), Some(commit), commit.complete);
+        ledger
+    }
+
+    /// Fences all earlier runs. A refusal changes nothing, so a job that is still running is spared.
+    pub(super) fn claim(&mut self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
+        for _ in 0..CLAIM_ATTEMPTS_MAX {
+            let found = self.keys.watch(connection)?;
+            if self
+                .fence
+                .zip(found.fence)
+                .is_some_and(|(own, other)| own.series != 0 && own.series == other.series && own.run < other.run)
+            {
+                return Err(superseded(&self.keys.fence));
+            }
+            let commit = Some(self.resume_from(found.commit, run)?);
+            history::check(connection, &self.settings, run)?;
+            let stamp = found.stamp.or(run.write_history().map(|history| history.origin()));
+            if self.keys.write(connection, Commands::default(), Markers { commit, fence: self.fence, stamp })? {
+                self.replaced = found;
+                return Ok(());
+            }
+        }
+        Err(interrupted())
+    }
+
+    fn resume_from(&self, found: Option<Commit>, run: &JobRun) -> Attempt<Commit> {
+        let Some(version) = run.checkpoints.as_ref().map(|checkpoints| checkpoints.version) else { return self.check_loss(None) };
+        match found {
+            Some(Commit { begun, .. }) if begun > version => {
+                let message = format!(
+                    "Redis key '{}' has checkpoint {begun}, but the job is at {version}: its checkpoint directory is an old copy, or a \
+                     second process is running",
+                    self.keys.commit
+                );
+                Err(Diagnostic::new(Code::CommitMismatch, message)
+                    .hint("run one instance of the job, from its newest checkpoint")
+                    .into())
+            }
+            None if run.is_new_target() => Ok(self.completed(self.confirmed)),
+            found => self.check_loss(found),
+        }
+    }
+
+    /// Fails if another run has taken over, or Redis has lost rows.
+    pub(super) fn verify(&self, connection: &mut Connection) -> Attempt<()> {
+        let (found, commit) = self.watch(connection)?;
+        if found.commit == Some(commit) && (self.fence.is_none() || found.fence == self.fence) {
+            return Ok(());
+        }
+        self.write(connection, found, Commands::default(), commit, None)
+    }
+
+    /// Applies the rows of a batch that Redis doesn't have yet, so that a retry never takes a key back to an older value.
+    pub(super) fn apply(&self, connection: &mut Connection, batch: &Batch<'_>) -> Attempt<()> {
+        let (mut found, start) = self.watch(connection)?;
+        if start.complete >= batch.number {
+            // WAIT only covers the writes of its own connection.
+            return self.write(connection, found, Commands::default(), start, None);
+        }
+        let applied_rows = if start.begun == batch.number { start.applied_rows } else { 0 };
+        let (mut commit, mut rows, mut commands) =
+            (Commit { begun: batch.number, applied_rows, ..start }, 0, Commands::default());
+        let mut add = |record: &[u8]| -> Attempt<()> {
+            if rows >= commit.applied_rows + TRANSACTION_ROWS_MAX as u64 || commands.bytes.len() >= TRANSACTION_BYTES_MAX {
+                commit.applied_rows = rows;
+                self.write(connection, found, std::mem::take(&mut commands), commit, batch.stamp)?;
+                found = self.watch(connection)?.0;
+                if found.commit != Some(commit) {
+                    return Err(interrupted());
+                }
+            }
+            rows += 1;
+            if rows > applied_rows { Ok(change::append(record, &mut commands)?) } else { Ok(()) }
+        };
+        // The visitor can only return a diagnostic, which doesn't say whether to retry.
+        let mut added = Ok(());
+        let visited = (batch.records)(&mut |record| {
+            added = add(record);
+            if added.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a row was not written")) }
+        });
+        added?;
+        visited?;
+        self.write(connection, found, commands, self.completed(batch.number), batch.stamp)
+    }
+
+    /// Returns the markers as they are, and the commit record to continue from.
+    fn watch(&self, connection: &mut Connection) -> Attempt<(Markers, Commit)> {
+        let found = self.keys.watch(connection)?;
+        let is_successor = |token: u64, predecessor: Option<u64>| token != self.token && Some(token) != predecessor;
+        if self.fence.and(found.fence).is_some_and(|fence| is_successor(fence.token, self.replaced.fence.map(|old| old.token))) {
+            return Err(superseded(&self.keys.fence));
+        }
+        if found.commit.is_some_and(|commit| is_successor(commit.owner, self.replaced.commit.map(|old| old.owner))) {
+            return Err(superseded(&self.keys.commit));
+        }
+        let commit = found.commit.filter(|commit| self.has_checkpoints || commit.owner == self.token);
+        Ok((found, self.check_loss(commit)?))
+    }
+
+    fn write(
+        &self,
+        connection: &mut Connection,
+        found: Markers,
+        commands: Commands,
+        commit: Commit,
+        stamp: Option<WriteStamp>,
+    ) -> Attempt<()> {
+        // Tables with one prefix share the fence and the stamp, so needless writes would interrupt each other's transactions.
+        let (fence, stamp) = (self.fence.filter(|_| self.fence != found.fence), stamp.filter(|_| stamp > found.stamp));
+        let markers = Markers { commit: Some(commit), fence, stamp };
+        if self.keys.write(connection, commands, markers)? { Ok(()) } else { self.watch(connection).and(Err(interrupted())) }
+    }
+
+    fn completed(&self, number: u64) -> Commit {
+        Commit { owner: self.token, complete: number, begun: number, applied_rows: 0 }
+    }
+
+    fn check_loss(&self, found: Option<Commit>) -> Attempt<Commit> {
+        let commit = Commit { owner: self.token, ..found.unwrap_or_default() };
+        if commit.complete >= self.confirmed {
+            return Ok(commit);
+        }
+        let state = match found {
+            Some(_) => {
+                format!("has commit {} instead of {}, as after a crash, a failover or a restore", commit.complete, self.confirmed)
+            }
+            None => "is missing, so the database was emptied or is a different one".to_owned(),
+        };
+        let message = format!("{} has lost rows that the job wrote: key '{}' {state}", self.settings.server, self.keys.commit);
+        if self.settings.allows_loss {
+            tracing::warn!(sink = self.settings.name, code = %Code::CommitMismatch, "{message}");
+            return Ok(self.completed(self.confirmed));
+        }
+        let hint = format!(
+            "delete the table's keys and run the job again without its state; or set '{ALLOW_LOSS}' = 'true' to continue with \
+             missing or outdated keys"
+        );
+        Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
+    }
+}
+
+fn superseded(key: &str) -> Fault {
+    Diagnostic::new(Code::SinkFenced, format!("another run has taken over Redis key '{key}'"))
+        .hint("run only one instance of the job; if all its volumes were restored from a backup, delete its fence key")
+        .into()
+}
+
+fn interrupted() -> Fault {
+    Fault::Unavailable("the sink's commit record changed during a transaction".to_owned())
+}

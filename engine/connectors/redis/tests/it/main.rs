@@ -1,0 +1,13 @@
+//! Against a real Redis, which each test starts for itself by `e2e/services/redis.sh`.
+#![allow(clippy::unwrap_used)]
+
+mod commits;
+mod connections;
+mod job;
+mod lookups;
+mod options;
+mod outages;
+#[path = "../../../../tests/it/worker_connectors/proxy.rs"]
+mod proxy;
+mod server;
+mod writes;
