@@ -19,11 +19,15 @@ pub use crate::builtin::{blackhole, datagen, filesystem, memory, nexmark, print,
 pub use crate::held::{HeldPieces, PARTIAL_COMMITS};
 #[doc(inline)]
 pub use crate::outbox;
+#[doc(hidden)]
+pub use crate::s3;
 pub use crate::table::connectors::{Connector, Connectors, UNCHANGED, UPSERT_KEY};
 pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};
 pub use crate::table::secrets::Secrets;
 pub use crate::table::table_options;
+#[doc(hidden)]
+pub use crate::traits::composite;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 pub use crate::traits::run::{ConnectorStatus, FileMirror, Generation, JobRun, RunCheckpoints, RunFlags, Slot};
 pub use crate::traits::sink::{ChangelogMode, Changes, DirectWriter, LOCAL_TIME_ZONE, Sink, SinkRef, SinkWriter};

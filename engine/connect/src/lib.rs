@@ -9,6 +9,8 @@ mod held;
 pub mod infer;
 #[doc(hidden)]
 pub mod outbox;
+#[doc(hidden)]
+pub mod s3;
 mod table;
 #[doc(hidden)]
 pub mod table_files;

@@ -8,7 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use tiderace_engine::catalog::ColumnSource;
 use tiderace_engine::connect::memory::GivenRows;
-use tiderace_engine::connect::{Options, Secrets, SourceRef};
+use tiderace_engine::connect::{Options, Secrets, SourceRef, filesystem};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{JobPlan, JobTable};
@@ -88,8 +88,9 @@ impl TestedJob {
         let rows = rows.clone();
         let lookups: Vec<_> = self.inputs().filter(|input| input.is_lookup).map(|input| input.table.name.clone()).collect();
         let replace = move |table: &str, real: SourceRef| -> SourceRef {
-            // Without given rows, a lookup file is read as it is. Only existing local files have a size.
-            if !rows.contains_key(table) && lookups.iter().any(|name| name == table) && real.bytes_hint().is_some() {
+            // Without given rows, a local lookup file is read as it is. Only existing files have a size.
+            let is_local_file = || !filesystem::is_on_s3(&*real) && real.bytes_hint().is_some();
+            if !rows.contains_key(table) && lookups.iter().any(|name| name == table) && is_local_file() {
                 return real;
             }
             Arc::new(StandIn { real, given: rows.get(table).cloned().unwrap_or_default() })

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::write::GzEncoder;
 use tempfile::NamedTempFile;
+use tiderace_engine::connect::s3;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
 use super::pager::Pager;
@@ -53,6 +54,10 @@ impl Target {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
             return Ok(Self::Stdout(BufWriter::with_capacity(64 * 1024, io::stdout())));
         };
+        if path.to_str().is_some_and(s3::is_url) {
+            return Err(Diagnostic::new(Code::InvalidConfig, "the output of a query must be a local file")
+                .hint("to write to S3, run a job that inserts into a 'filesystem' table"));
+        }
         match std::fs::metadata(path) {
             Ok(there) if there.is_dir() => {
                 return Err(Diagnostic::new(Code::InvalidConfig, format!("'{}' is a directory", path.display()))

@@ -10,6 +10,7 @@ use rustyline::highlight::Highlighter;
 use rustyline::hint::{Hinter, HistoryHinter};
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
+use tiderace_engine::connect::s3;
 use tiderace_engine::functions;
 use tiderace_engine::infer::{self, Given, quoted};
 use tiderace_engine::plan::batch::BatchSession;
@@ -81,6 +82,10 @@ impl Words {
     }
 
     fn columns(&self, path: &str) -> Vec<String> {
+        // A key press must not wait for the network.
+        if s3::is_url(path) {
+            return Vec::new();
+        }
         let mut known = self.columns.borrow_mut();
         let find = || {
             infer::find(path, &Given::default())

@@ -1,14 +1,15 @@
 //! Reads a file as text, detecting its compression and encoding and the table options for them.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
 use super::given::Given;
 use crate::connect::filesystem::compression::Compression;
+use crate::connect::filesystem::listing::FileInfo;
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::encoding::{Charset, HEAD_BYTES, Recoder, foreign, likely, plain_line_ends};
+use crate::s3::failure_in;
 
 /// Bytes per read.
 const BLOCK_BYTES: usize = 256 * 1024;
@@ -37,6 +38,9 @@ pub struct Content {
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Diagnostic {
+    if let Some(failure) = failure_in(error) {
+        return failure;
+    }
     let path = path.display();
     match error.kind() {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
@@ -55,10 +59,12 @@ fn packed_as(start: &[u8]) -> Option<(Compression, &'static str)> {
 }
 
 /// Opens a file and inspects its start.
-pub fn open(path: &Path, given: &Given) -> Result<Opened> {
+pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
+    let path = file.path.as_path();
     let failed = |error: io::Error| unreadable(path, &error);
     let mut start = [0; 4];
-    let length = File::open(path).and_then(|mut file| read_full(&mut file, &mut start)).map_err(failed)?;
+    let mut stored = file.open().map_err(failed)?;
+    let length = read_full(&mut stored, &mut start).map_err(failed)?;
     if start[..length] == *b"PAR1" {
         return Ok(Opened::Parquet);
     }
@@ -76,7 +82,8 @@ pub fn open(path: &Path, given: &Given) -> Result<Opened> {
             if length == 0 { Compression::None } else { compression }
         }
     };
-    let mut content = File::open(path).and_then(|file| compression.reader(file, Arc::default())).map_err(failed)?;
+    let stored = Box::new(io::Cursor::new(start).take(length as u64).chain(stored));
+    let mut content = compression.reader(stored, Arc::default()).map_err(failed)?;
     let mut raw = vec![0; BLOCK_BYTES];
     let length = read_full(&mut content, &mut raw).map_err(failed)?;
     raw.truncate(length);

@@ -12,6 +12,7 @@ pub struct Given {
     pub(super) has_file_name: bool,
     /// Column names and their SQL types.
     pub(super) types: Vec<(String, String)>,
+    pub(super) settings: BTreeMap<String, String>,
 }
 
 impl Given {
@@ -46,6 +47,13 @@ impl Given {
     pub fn with_type(mut self, column: &str, sql_type: &str) -> Self {
         self.types.push((column.to_owned(), sql_type.to_owned()));
         self
+    }
+
+    /// Sets the session's S3 settings, which don't become options of the table.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_settings(self, settings: &BTreeMap<String, String>) -> Self {
+        Self { settings: settings.clone(), ..self }
     }
 
     /// An option's value.

@@ -29,11 +29,13 @@ pub use statement::FoundTable;
 use self::content::{Content, Opened};
 use self::kind::Kind;
 use self::texts::{NullWords, Texts};
+use crate::connect::Options;
 use crate::connect::filesystem::listing::{FileInfo, Pattern};
-use crate::connect::filesystem::partition;
+use crate::connect::filesystem::{partition, s3_client};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::RECORD_BYTES_MAX;
 use crate::format::csv::REPEATED_HEADER;
+use crate::s3::Access;
 
 /// The total sample size over all files, uncompressed.
 const SAMPLE_BYTES: usize = 2 << 20;
@@ -87,8 +89,7 @@ struct Inspection {
 
 /// Infers a table from `path`: a file, a folder or a glob.
 pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
-    let pattern = Pattern::parse(path, true)
-        .map_err(|reason| Diagnostic::new(Code::InvalidOption, format!("the path '{path}' {reason}")))?;
+    let pattern = pattern_of(path, given)?;
     let files = pattern.list()?;
     if files.is_empty() {
         return Err(pattern.not_found());
@@ -97,7 +98,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     let bytes = if chosen.len() == 1 { SAMPLE_BYTES } else { (SAMPLE_BYTES / chosen.len()).max(SAMPLE_BYTES_MIN) };
     let mut table: Option<(Inspection, &Path)> = None;
     for file in &chosen {
-        let inspection = inspect(&file.path, given, bytes)?;
+        let inspection = inspect(file, given, bytes)?;
         table = match table {
             None => Some((inspection, &file.path)),
             // A file without rows contributes nothing.
@@ -172,6 +173,16 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     })
 }
 
+fn pattern_of(path: &str, given: &Given) -> Result<Pattern> {
+    let mut options = Options::new(given.iter().chain([("path", path)]).map(|(key, value)| (key.into(), value.into(), None)));
+    options.set_settings(&given.settings);
+    let pattern = match s3_client(&options, Access::Read)? {
+        Some(client) => Pattern::on_s3(client, true, false),
+        None => Pattern::parse(path, true),
+    };
+    pattern.map_err(|reason| Diagnostic::new(Code::InvalidOption, format!("the path '{path}' {reason}")))
+}
+
 /// Applies the user's column types and adds the file name column.
 fn with_given(mut columns: Vec<Column>, path: &str, given: &Given) -> Result<Vec<Column>> {
     let position = |columns: &[Column], name: &str| {
@@ -206,10 +217,11 @@ fn chosen(files: &[FileInfo], is_all: bool) -> Vec<&FileInfo> {
     }
 }
 
-fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
-    let mut content = match content::open(path, given)? {
+fn inspect(file: &FileInfo, given: &Given, bytes: usize) -> Result<Inspection> {
+    let path = file.path.as_path();
+    let mut content = match content::open(file, given)? {
         Opened::Parquet => {
-            let (columns, unsupported) = parquet::inspect(path)?;
+            let (columns, unsupported) = parquet::inspect(file)?;
             return Ok(Inspection { format: "parquet", columns, has_names: true, unsupported, ..Inspection::default() });
         }
         Opened::Text(content) => content,

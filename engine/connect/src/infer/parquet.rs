@@ -1,18 +1,17 @@
 //! The columns that Parquet files declare.
 
-use std::path::Path;
-
 use arrow::datatypes::{DataType, Field};
 
 use super::Column;
 use super::kind::Kind;
+use crate::connect::filesystem::listing::FileInfo;
 use crate::connect::filesystem::parquet;
 use crate::error::Result;
 use crate::types;
 
 /// The columns of a file, and the names of unsupported ones.
-pub fn inspect(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
-    let schema = parquet::columns(path)?;
+pub fn inspect(file: &FileInfo) -> Result<(Vec<Column>, Vec<String>)> {
+    let schema = parquet::columns(file)?;
     let (mut columns, mut unsupported) = (Vec::new(), Vec::new());
     for field in schema.fields() {
         match kind(field) {

@@ -46,6 +46,19 @@ pub struct OptionSpec {
 }
 
 impl OptionSpec {
+    /// Joins lists that have `N` options in all.
+    pub(crate) const fn concat<const N: usize>(mut lists: &[&[Self]]) -> [Self; N] {
+        let mut all = [lists[0][0]; N];
+        let mut free = all.as_mut_slice();
+        while let [list, others @ ..] = lists {
+            let (filled, rest) = free.split_at_mut(list.len());
+            filled.copy_from_slice(list);
+            (lists, free) = (others, rest);
+        }
+        assert!(free.is_empty());
+        all
+    }
+
     /// Whether `key` is this option: the same text, with any name in the place of `*`.
     #[must_use]
     pub fn covers(&self, key: &str) -> bool {
@@ -77,6 +90,7 @@ pub struct Options {
     /// Keys that are for the other side of a table that may be read and written.
     passed: RefCell<BTreeSet<String>>,
     connectors: Connectors,
+    settings: BTreeMap<String, String>,
 }
 
 /// A value and its span.
@@ -161,11 +175,29 @@ impl Options {
         self.connectors.clone_from(connectors);
     }
 
+    /// The job's settings that are defaults for options.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn settings(&self) -> &BTreeMap<String, String> {
+        &self.settings
+    }
+
+    /// See [`Self::settings`].
+    #[doc(hidden)]
+    pub fn set_settings(&mut self, settings: &BTreeMap<String, String>) {
+        self.settings.clone_from(settings);
+    }
+
     /// Lets `read` see the options that begin with `prefix`, with the prefix stripped. Keys that it reads are marked as read
     /// here.
     pub fn below<T>(&self, prefix: &str, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         let values = self.values.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?.to_owned(), value.clone())));
-        let inner = Self { values: values.collect(), connectors: self.connectors.clone(), ..Self::default() };
+        let inner = Self {
+            values: values.collect(),
+            connectors: self.connectors.clone(),
+            settings: self.settings.clone(),
+            ..Self::default()
+        };
         let answer = read(&inner);
         self.read.borrow_mut().extend(inner.read.take().iter().map(|key| format!("{prefix}{key}")));
         self.passed.borrow_mut().extend(inner.passed.take().iter().map(|key| format!("{prefix}{key}")));

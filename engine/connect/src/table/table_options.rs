@@ -1,5 +1,6 @@
 //! Options common to all connectors, and the full option list of a table, used for both documentation and validation.
 
+use crate::connect::composite::{nested_sources, unknown_nested_options};
 use crate::connect::lookup::LOOKUP_OPTIONS;
 use crate::connect::{Connector, ConnectorSpec, OptionSpec, OptionType, Options};
 use crate::error::{Code, Diagnostic};
@@ -116,7 +117,12 @@ pub(super) fn is_of_record_format(options: &Options, key: &str) -> bool {
 pub fn unknown_options(options: &Options) -> Vec<Diagnostic> {
     let known = options_of(options);
     let unknown = |key: &str| !known.iter().any(|spec| spec.covers(key)) && !is_of_record_format(options, key);
-    options.iter().filter(|(key, _)| unknown(key)).map(|(key, _)| unknown_option(options, key, &known)).collect()
+    let nested = nested_sources(options);
+    let own = options.iter().map(|(key, _)| key).filter(|key| !nested.iter().any(|(prefix, _)| key.starts_with(prefix)));
+    own.filter(|key| unknown(key))
+        .map(|key| unknown_option(options, key, &known))
+        .chain(unknown_nested_options(options))
+        .collect()
 }
 
 /// The error about a key that is none of `known`.

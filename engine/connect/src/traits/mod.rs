@@ -1,5 +1,6 @@
 //! The traits that connectors implement, and the context in which they run.
 
+pub mod composite;
 pub mod history;
 pub mod lookup;
 pub mod run;

@@ -26,6 +26,7 @@ use super::table::{Found, Table};
 use super::{BatchSession, scopes, select_list, summary};
 use crate::bind::field_names::name_expressions;
 use crate::catalog::{Catalog, ColumnSource, TableDef};
+use crate::connect::s3;
 use crate::diagnostics::diagnose;
 use crate::diagnostics::written_names::as_written;
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -327,7 +328,7 @@ impl Read<'_> {
 
     fn add(&mut self, name: &str, table: Table) -> String {
         let key = format!("{name}#{}", self.tables.len() + 1);
-        self.tables.push((key.clone(), Arc::new(table)));
+        self.tables.push((key.clone(), Arc::new(table.with_settings(&self.session.s3_settings))));
         key
     }
 
@@ -335,8 +336,8 @@ impl Read<'_> {
     fn file(&mut self, written: &str, given: &Given, own: Option<TableAlias>) -> Result<TableFactor> {
         let path = self.session.path(written)?;
         let looks_at_all = given.looks_at_all || self.session.whole_files.contains(&path);
-        let found =
-            infer::find(&path, &given.clone().looking_at_all(looks_at_all)).map_err(|error| with_near_name(error, &path))?;
+        let given = given.clone().looking_at_all(looks_at_all).with_settings(&self.session.s3_settings);
+        let found = infer::find(&path, &given).map_err(|error| with_near_name(error, &path))?;
         self.notes.extend(found.notes());
         let name = if path == written { found.name() } else { infer::of_path(written) };
         let taken = self.tables.iter().filter(|(key, _)| key.split('#').next() == Some(&name)).count();
@@ -430,7 +431,7 @@ fn files_in(folder: &Path) -> Vec<String> {
 
 /// Adds a similar name to the error as a suggestion.
 fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
-    if error.code != Code::PathNotFound {
+    if error.code != Code::PathNotFound || s3::is_url(path) {
         return error;
     }
     let path = Path::new(path);

@@ -44,8 +44,8 @@ use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::normalize::{self, synonyms};
 use crate::parse::ast::{DropKind, Emit, Show, Statement, StatementKind, ViewKind};
 use crate::parse::{script, shorthand};
-use crate::settings::Settings;
 use crate::settings::version::{self, PlanVersion};
+use crate::settings::{Settings, s3};
 
 /// Options for batch queries.
 #[derive(Clone, Debug)]
@@ -67,6 +67,7 @@ pub struct BatchOptions {
 pub struct BatchSession {
     options: BatchOptions,
     settings: Settings,
+    s3_settings: BTreeMap<String, String>,
     /// The value of `plan.version`.
     version: PlanVersion,
     catalog: Catalog,
@@ -100,6 +101,7 @@ impl BatchSession {
         })?;
         Ok(Self {
             version: version::configured(&options.config).unwrap_or(PlanVersion::NEWEST),
+            s3_settings: s3::configured(&options.config),
             options,
             settings,
             catalog: Catalog::default(),
@@ -225,6 +227,7 @@ impl BatchSession {
             StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION")),
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                crate::connect::s3::add_setting(&mut self.s3_settings, &set.key, &set.value)?;
                 if set.key.eq_ignore_ascii_case(version::SETTING) {
                     self.version = PlanVersion::parse(&set.value).unwrap_or(self.version);
                 }
@@ -232,6 +235,7 @@ impl BatchSession {
             }
             StatementKind::Reset(None) => {
                 self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
+                self.s3_settings = s3::configured(&self.options.config);
                 self.version = version::configured(&self.options.config).unwrap_or(PlanVersion::NEWEST);
                 Reply::Done
             }

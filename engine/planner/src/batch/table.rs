@@ -1,5 +1,6 @@
 //! Exposes a catalog table to DataFusion. A connector reads its rows while the query runs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
@@ -54,6 +55,7 @@ pub(crate) struct Table {
     partitioned_by: Vec<usize>,
     connector: &'static str,
     options: Vec<(String, String)>,
+    settings: BTreeMap<String, String>,
     skips: bool,
     /// Set if the schema was inferred from the start of a file.
     found: Option<Found>,
@@ -106,6 +108,7 @@ impl Table {
                 .map(|key| (def.options.text(&key).unwrap_or_default().to_owned(), key))
                 .map(|(v, k)| (k, v))
                 .collect(),
+            settings: BTreeMap::new(),
             skips,
             found: None,
             readers,
@@ -118,6 +121,11 @@ impl Table {
         Self { found, ..self }
     }
 
+    /// Sets the defaults of its S3 options.
+    pub fn with_settings(self, settings: &BTreeMap<String, String>) -> Self {
+        Self { settings: settings.clone(), ..self }
+    }
+
     /// The source of these columns.
     fn source(&self, columns: &[usize]) -> Result<SourceRef> {
         let make = crate::connect::connector(self.connector).and_then(|connector| connector.source);
@@ -126,7 +134,8 @@ impl Table {
         let is_strict =
             !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.rejects_new_keys);
         let strict = is_strict.then(|| ("json.fail-on-unknown-field".to_owned(), "true".to_owned()));
-        let options = Options::new(self.options.iter().chain(&strict).map(|(key, value)| (key.clone(), value.clone(), None)));
+        let mut options = Options::new(self.options.iter().chain(&strict).map(|(key, value)| (key.clone(), value.clone(), None)));
+        options.set_settings(&self.settings);
         let metadata = columns.iter().enumerate().filter(|(_, column)| **column >= self.physical);
         let source = make(&TableSpec {
             name: &self.name,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::tokenizer::{Token, Whitespace};
 
+use crate::error::Span;
 use crate::parse::variables::substitute;
 use crate::settings::roles::{WITHHELD, is_secret};
 use crate::settings::text::tokens;
@@ -21,7 +22,7 @@ pub(super) fn redact(sql: &str, variables: &BTreeMap<String, String>) -> Redacte
     let reference = |name: &str| format!("${{{name}}}");
     let shown =
         |(name, value): (&String, &String)| (name.clone(), if is_secret(name, "") { reference(name) } else { value.clone() });
-    let text = substitute(sql, &variables.iter().map(shown).collect()).0.text;
+    let text = without_secret_settings(&substitute(sql, &variables.iter().map(shown).collect()).0.text);
     let (mut out, mut option) = (Redacted::default(), None::<Vec<(Token, &str)>>);
     let mut is_after_with = false;
     for (token, span) in tokens(&text) {
@@ -51,6 +52,19 @@ pub(super) fn redact(sql: &str, variables: &BTreeMap<String, String>) -> Redacte
     }
     out.variables = variables.keys().filter(|name| is_secret(name, "") && out.sql.contains(&reference(name))).cloned().collect();
     out
+}
+
+/// Drops statements such as `SET 's3.secret-key' = …`, on which no plan depends.
+fn without_secret_settings(sql: &str) -> String {
+    let sets_secret = |statement: &[(Token, Span)]| {
+        let mut words =
+            statement.iter().filter(|(token, _)| !matches!(token, Token::Whitespace(_))).map(|(token, _)| token.to_string());
+        words.next().is_some_and(|first| first.eq_ignore_ascii_case("SET"))
+            && is_secret(&words.take_while(|word| word != "=" && !word.eq_ignore_ascii_case("TO")).collect::<String>(), "")
+    };
+    let tokens = tokens(sql);
+    let kept = tokens.split_inclusive(|(token, _)| *token == Token::SemiColon).filter(|statement| !sets_secret(statement));
+    kept.flatten().map(|(_, span)| &sql[span.start..span.end]).collect()
 }
 
 impl Redacted {

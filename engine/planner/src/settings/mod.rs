@@ -6,6 +6,7 @@ pub(crate) mod edition;
 pub(crate) mod joins;
 pub(crate) mod logical_rules;
 pub(crate) mod roles;
+pub(crate) mod s3;
 pub(crate) mod text;
 pub(crate) mod tuning;
 pub(crate) mod version;
@@ -228,6 +229,14 @@ pub const SETTINGS: &[OptionSpec] = &[
         required: false,
         doc: "Reject rows whose event time is further than this in the future, so that one wrong timestamp cannot close all windows.",
     },
+    OptionSpec {
+        key: "s3.*",
+        kind: OptionType::Text,
+        default: None,
+        required: false,
+        doc: "Defaults for the `s3.*` options of all tables, such as `s3.endpoint`. Checkpoints and savepoints use the AWS_* environment variables instead.",
+    },
+    OptionSpec { key: "client.region", kind: OptionType::Text, default: None, required: false, doc: "Same as `s3.region`." },
 ];
 
 /// The settings of a job, parsed.
@@ -382,8 +391,12 @@ impl Settings {
 
     /// Applies one setting.
     pub fn set(&mut self, key: &str, value: &str, span: Option<Span>) -> Result<()> {
+        // Only checked here: tables get the values through their options.
+        if crate::connect::s3::add_setting(&mut BTreeMap::new(), key, value).map_err(|error| error.at(span))? {
+            return Ok(());
+        }
         let code = if span.is_some() { Code::UnsupportedSetting } else { Code::UnknownConfig };
-        let Some(spec) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(key)) else {
+        let Some(spec) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(key) && !key.ends_with('*')) else {
             let keys: Vec<&str> = SETTINGS.iter().map(|s| s.key).collect();
             return Err(Diagnostic::new(code, format!("unknown setting '{key}'"))
                 .at(span)

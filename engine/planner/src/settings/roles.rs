@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::LengthPolicy;
+use crate::connect::composite::nested_option;
 use crate::connect::table_options::{ALIGNMENT_DRIFT, ALIGNMENT_GROUP, IDLE_TIMEOUT, ON_ERROR};
 use crate::connect::{Connectors, OptionType, Options};
 
@@ -41,6 +42,8 @@ const SETTINGS: &[(&str, Role)] = &[
     ("join.cross.max-rows", Runtime),
     ("state.*", Runtime),
     ("checkpoint.*", Runtime),
+    ("s3.*", Runtime),
+    ("client.region", Runtime),
     (ON_ERROR, Adjustable(POLICY)),
     // Where it adds or removes a stateful node, the restore refuses the plan.
     ("consistency", Adjustable(Choice(&["strict", "lenient"]))),
@@ -59,6 +62,8 @@ const OPTIONS: &[(&str, Role)] = &[
     (ALIGNMENT_GROUP, Adjustable(Text)),
     ("source.monitor-interval", AdjustableValue(Duration)),
     ("source.allow-shorter-files", Runtime),
+    ("s3.*", Runtime),
+    ("client.region", Runtime),
     ("sink.rolling-policy.file-size", Adjustable(Bytes)),
     ("sink.rolling-policy.*-interval", Adjustable(Duration)),
     ("sink.open-partitions-max", Adjustable(Integer)),
@@ -89,8 +94,10 @@ impl Role {
         }
     }
 
-    pub(crate) fn of_option(connectors: &Connectors, connector: &str, key: &str) -> Self {
-        if connectors.is_of_running(connector, key) {
+    /// `get` looks up another option of the same table.
+    pub(crate) fn of_option(connectors: &Connectors, key: &str, get: impl Fn(&str) -> Option<String>) -> Self {
+        let (connector, key) = nested_option(key, &get).unwrap_or_else(|| (get("connector").unwrap_or_default(), key));
+        if connectors.is_of_running(&connector, key) {
             return Runtime;
         }
         find(OPTIONS, key.strip_prefix("key.").or_else(|| key.strip_prefix("value.")).unwrap_or(key))
@@ -143,9 +150,9 @@ pub(crate) fn is_secret(name: &str, value: &str) -> bool {
 
 /// The options of a table that say what its state means, without secrets.
 pub(crate) fn state_options(options: &Options) -> BTreeMap<String, String> {
-    let connector = options.iter().find(|(key, _)| *key == "connector").map(|(_, name)| name).unwrap_or_default();
+    let get = |wanted: &str| options.iter().find(|(key, _)| *key == wanted).map(|(_, value)| value.into_owned());
     let shown = options.iter().filter(|(key, value)| !is_secret(key, value) && options.secret_name(key) != Some(WITHHELD));
-    let of_state = shown.filter_map(|(key, value)| match Role::of_option(options.connectors(), &connector, key) {
+    let of_state = shown.filter_map(|(key, value)| match Role::of_option(options.connectors(), key, get) {
         State => Some((key.to_owned(), value.into_owned())),
         AdjustableValue(_) => Some((key.to_owned(), "set".to_owned())),
         Runtime | Adjustable(_) => None,

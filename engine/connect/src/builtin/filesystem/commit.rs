@@ -4,11 +4,9 @@
 //! last one writes the success file.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::part::{poisoned, sync_folders};
 use crate::connect::{OptionSpec, OptionType, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::scalar;
@@ -206,20 +204,15 @@ impl Commits {
         *self.lock().pending.entry(folder.to_owned()).or_insert(due_us)
     }
 
-    /// A core has closed its files of all partitions that are due by `clock_us`. Writes the success files of those that are now complete.
-    pub fn pass(&self, core: usize, clock_us: i64, rule: &CommitRule, root: &Path) -> Result<()> {
+    /// A core has closed its files of all partitions that are due by `clock_us`. Calls `mark` for those that are now complete.
+    pub fn pass(&self, core: usize, clock_us: i64, mark: &dyn Fn(&Path) -> Result<()>) -> Result<()> {
         let mut state = self.lock();
         state.passed_us[core] = clock_us.max(state.passed_us[core]);
         let least = state.passed_us.iter().copied().min().unwrap_or(i64::MIN);
         let complete: Vec<PathBuf> =
             state.pending.iter().filter(|(_, due)| **due <= least).map(|(folder, _)| folder.clone()).collect();
         for folder in complete {
-            let file = folder.join(&rule.success_file);
-            let write = || -> std::io::Result<()> {
-                File::create(&file)?.sync_all()?;
-                sync_folders(&file, root)
-            };
-            write().map_err(|e| poisoned(&file, &e))?;
+            mark(&folder)?;
             state.pending.remove(&folder);
         }
         Ok(())
@@ -268,15 +261,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("dt=1");
         std::fs::create_dir(&folder).unwrap();
-        let rule = CommitRule { trigger: Trigger::ProcessTime, delay_us: 0, success_file: "_SUCCESS".into() };
+        let mark = |folder: &Path| std::fs::write(folder.join("_SUCCESS"), "").map_err(Diagnostic::internal);
         let commits = Commits::default();
         commits.join(0, 2);
         commits.join(1, 2);
         commits.expect(&folder, 10);
-        commits.pass(0, 100, &rule, dir.path()).unwrap();
-        commits.pass(1, 9, &rule, dir.path()).unwrap();
+        commits.pass(0, 100, &mark).unwrap();
+        commits.pass(1, 9, &mark).unwrap();
         assert!(!folder.join("_SUCCESS").exists());
-        commits.pass(1, 10, &rule, dir.path()).unwrap();
+        commits.pass(1, 10, &mark).unwrap();
         assert!(folder.join("_SUCCESS").exists());
     }
 }

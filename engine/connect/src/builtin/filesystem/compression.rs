@@ -1,6 +1,5 @@
 //! Compressed files: gzip of any number of members, zstd of any number of frames.
 
-use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -43,7 +42,7 @@ impl Compression {
     }
 
     /// The file's content; `count` grows by the bytes that are read from the file itself.
-    pub fn reader(self, file: File, count: Arc<AtomicU64>) -> io::Result<Box<dyn Read + Send>> {
+    pub fn reader(self, file: Box<dyn Read + Send>, count: Arc<AtomicU64>) -> io::Result<Box<dyn Read + Send>> {
         let counted = Counted { file, count };
         Ok(match self {
             Self::None => Box::new(counted),
@@ -58,7 +57,7 @@ impl Compression {
 
 /// A file that counts what is read from it.
 struct Counted {
-    file: File,
+    file: Box<dyn Read + Send>,
     count: Arc<AtomicU64>,
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::compression::Compression;
 use crate::error::{Code, Diagnostic};
+use crate::s3::failure_in;
 
 /// Corruption in a file.
 #[derive(Clone, Debug)]
@@ -24,6 +25,9 @@ pub enum Failure {
 
 /// Classifies an I/O error.
 pub fn read_error(path: &Path, compression: Compression, error: &io::Error) -> Failure {
+    if let Some(failure) = failure_in(error) {
+        return Failure::Other(failure);
+    }
     let damaged = |message: String| Failure::Damaged(Damage { message });
     match (error.kind(), compression) {
         (io::ErrorKind::NotFound, _) => Failure::Other(

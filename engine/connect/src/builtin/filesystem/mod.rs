@@ -1,4 +1,4 @@
-//! Files in folders: `'connector' = 'filesystem'`.
+//! Files in local folders or on S3: `'connector' = 'filesystem'`.
 
 mod commit;
 pub(crate) mod compression;
@@ -10,7 +10,11 @@ pub(crate) mod partition;
 mod sink;
 mod source;
 
-use crate::connect::{ConnectorSpec, OptionSpec, OptionType, Options};
+use std::sync::Arc;
+
+use crate::connect::{ConnectorSpec, OptionSpec, OptionType, Options, Secrets, Source};
+use crate::error::Result;
+use crate::s3::{self, Access, Client, Config, Location};
 
 /// The metadata key for a record's raw text, which the planner requests when rejected rows are kept.
 #[doc(hidden)]
@@ -18,96 +22,93 @@ pub const FILE_RECORD: &str = "file.record";
 /// The option that accepts files which have shrunk since the checkpoint.
 const ALLOW_SHORTER: &str = "source.allow-shorter-files";
 
+const OWN_OPTIONS: &[OptionSpec] = &[
+    OptionSpec {
+        key: "path",
+        kind: OptionType::Text,
+        default: None,
+        required: true,
+        doc: "For a source: a file, a folder or a glob (`*`, `?`, `[a-z]`, `{a,b}`, `**`). For a sink: a folder. Local, with an optional `file://`, or `s3://bucket/path`.",
+    },
+    OptionSpec {
+        key: "compression",
+        kind: OptionType::Choice(compression::WORDS),
+        default: Some("auto"),
+        required: false,
+        doc: "File compression. With `auto`, a source uses the extension (.gz, .gzip, .zst, .zstd) and a sink does not compress.",
+    },
+    OptionSpec {
+        key: "source.recursive",
+        kind: OptionType::Bool,
+        default: Some("true"),
+        required: false,
+        doc: "Whether to read subfolders.",
+    },
+    OptionSpec {
+        key: ALLOW_SHORTER,
+        kind: OptionType::Bool,
+        default: Some("false"),
+        required: false,
+        doc: "Resume although an unfinished file is shorter than at the checkpoint. Rows that were removed from it are not read.",
+    },
+    OptionSpec {
+        key: "source.monitor-interval",
+        kind: OptionType::Duration,
+        default: None,
+        required: false,
+        doc: "How often to scan for new files. Default: read only the files that exist at the start.",
+    },
+    OptionSpec {
+        key: "partition.default-name",
+        kind: OptionType::Text,
+        default: Some(partition::DEFAULT_NAME),
+        required: false,
+        doc: "The value that represents NULL in partition folder names.",
+    },
+    OptionSpec {
+        key: "sink.rolling-policy.file-size",
+        kind: OptionType::Bytes,
+        default: Some("128 MiB"),
+        required: false,
+        doc: "Size at which a part file is closed and a new one is started.",
+    },
+    OptionSpec {
+        key: "sink.rolling-policy.rollover-interval",
+        kind: OptionType::Duration,
+        default: Some("30 min"),
+        required: false,
+        doc: "Age at which a part file is closed.",
+    },
+    OptionSpec {
+        key: "sink.rolling-policy.check-interval",
+        kind: OptionType::Duration,
+        default: Some("1 min"),
+        required: false,
+        doc: "How often the age of part files is checked.",
+    },
+    OptionSpec {
+        key: "sink.open-partitions-max",
+        kind: OptionType::Integer,
+        default: Some("64"),
+        required: false,
+        doc: "Maximum open partitions per core; the least recently used one is closed to make room.",
+    },
+    OptionSpec {
+        key: crate::connect::PARTIAL_COMMITS,
+        kind: OptionType::Bool,
+        default: Some("false"),
+        required: false,
+        doc: "Publish a changelog at each checkpoint, even while a `postgres-cdc` source is in the middle of its snapshot or of a transaction.",
+    },
+];
+const OPTIONS: [OptionSpec; OWN_OPTIONS.len() + commit::OPTIONS.len() + s3::OPTIONS.len()] =
+    OptionSpec::concat(&[OWN_OPTIONS, &commit::OPTIONS, s3::OPTIONS]);
+
 /// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "filesystem",
     doc: "Reads files of a folder or glob, once or as they appear; writes part files into a folder.",
-    options: &[
-        OptionSpec {
-            key: "path",
-            kind: OptionType::Text,
-            default: None,
-            required: true,
-            doc: "For a source: a file, a folder or a glob (`*`, `?`, `[a-z]`, `{a,b}`, `**`). For a sink: a folder. `file://` is optional.",
-        },
-        OptionSpec {
-            key: "compression",
-            kind: OptionType::Choice(compression::WORDS),
-            default: Some("auto"),
-            required: false,
-            doc: "File compression. With `auto`, a source uses the extension (.gz, .gzip, .zst, .zstd) and a sink does not compress.",
-        },
-        OptionSpec {
-            key: "source.recursive",
-            kind: OptionType::Bool,
-            default: Some("true"),
-            required: false,
-            doc: "Whether to read subfolders.",
-        },
-        OptionSpec {
-            key: ALLOW_SHORTER,
-            kind: OptionType::Bool,
-            default: Some("false"),
-            required: false,
-            doc: "Resume although an unfinished file is shorter than at the checkpoint. Rows that were removed from it are not read.",
-        },
-        OptionSpec {
-            key: "source.monitor-interval",
-            kind: OptionType::Duration,
-            default: None,
-            required: false,
-            doc: "How often to scan for new files. Default: read only the files that exist at the start.",
-        },
-        OptionSpec {
-            key: "partition.default-name",
-            kind: OptionType::Text,
-            default: Some(partition::DEFAULT_NAME),
-            required: false,
-            doc: "The value that represents NULL in partition folder names.",
-        },
-        OptionSpec {
-            key: "sink.rolling-policy.file-size",
-            kind: OptionType::Bytes,
-            default: Some("128 MiB"),
-            required: false,
-            doc: "Size at which a part file is closed and a new one is started.",
-        },
-        OptionSpec {
-            key: "sink.rolling-policy.rollover-interval",
-            kind: OptionType::Duration,
-            default: Some("30 min"),
-            required: false,
-            doc: "Age at which a part file is closed.",
-        },
-        OptionSpec {
-            key: "sink.rolling-policy.check-interval",
-            kind: OptionType::Duration,
-            default: Some("1 min"),
-            required: false,
-            doc: "How often the age of part files is checked.",
-        },
-        OptionSpec {
-            key: "sink.open-partitions-max",
-            kind: OptionType::Integer,
-            default: Some("64"),
-            required: false,
-            doc: "Maximum open partitions per core; the least recently used one is closed to make room.",
-        },
-        OptionSpec {
-            key: crate::connect::PARTIAL_COMMITS,
-            kind: OptionType::Bool,
-            default: Some("false"),
-            required: false,
-            doc: "Publish a changelog at each checkpoint, even while a `postgres-cdc` source is in the middle of its snapshot or of a transaction.",
-        },
-        commit::OPTIONS[0],
-        commit::OPTIONS[1],
-        commit::OPTIONS[2],
-        commit::OPTIONS[3],
-        commit::OPTIONS[4],
-        commit::OPTIONS[5],
-        commit::OPTIONS[6],
-    ],
+    options: &OPTIONS,
     takes_format: true,
     takes_partitions: true,
     source: Some(source::FileSource::plan),
@@ -134,6 +135,25 @@ fn pass_over(options: &Options, prefixes: &[&str]) {
     for spec in SPEC.options.iter().filter(|spec| prefixes.iter().any(|prefix| spec.key.starts_with(prefix))) {
         options.pass_over(spec.key);
     }
+}
+
+/// Whether a source reads files on S3.
+#[doc(hidden)]
+pub fn is_on_s3(source: &dyn Source) -> bool {
+    source.as_any().and_then(|any| any.downcast_ref()).is_some_and(source::FileSource::is_on_s3)
+}
+
+/// The client for a table's path; `None` if the path is local.
+pub(crate) fn s3_client(options: &Options, access: Access) -> Result<Option<Arc<Client>>> {
+    let path = options.required("path")?;
+    let location = Location::parse(path).map_err(|reason| options.invalid("path", reason))?;
+    // While a job is only checked, a secret path may be either.
+    let is_local = location.is_none() && path != Secrets::UNKNOWN;
+    if let Some(spec) = s3::OPTIONS.iter().find(|spec| is_local && options.text(spec.key).is_some()) {
+        return Err(options.invalid(spec.key, "applies only to a path that starts with s3://"));
+    }
+    let config = Config::read(options)?;
+    Ok(location.map(|location| Client::new(location, config, access)))
 }
 
 #[cfg(test)]

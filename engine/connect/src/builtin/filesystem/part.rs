@@ -31,6 +31,7 @@ pub struct PartFile {
     /// `None` once finished or failed.
     output: Option<Output>,
     opened: Instant,
+    rows: u64,
     is_done: bool,
 }
 
@@ -124,7 +125,7 @@ impl PartFile {
         };
         let file = Counted { file: open().map_err(|e| poisoned(&name, &e))?, written_bytes: 0 };
         // From here on the hidden file is removed by `drop`.
-        let mut part = Self { hidden, name, output: None, opened: Instant::now(), is_done: false };
+        let mut part = Self { hidden, name, output: None, opened: Instant::now(), rows: 0, is_done: false };
         part.output = Some(match &format.kind {
             FormatKind::Parquet(options) => {
                 let properties = WriterProperties::builder().set_compression(options.codec).build();
@@ -143,6 +144,16 @@ impl PartFile {
         Ok(part)
     }
 
+    /// Its path once it is finished.
+    pub fn path(&self) -> &Path {
+        &self.name
+    }
+
+    /// How many rows were written.
+    pub fn rows(&self) -> u64 {
+        self.rows
+    }
+
     /// When it was created.
     pub fn opened(&self) -> Instant {
         self.opened
@@ -159,6 +170,7 @@ impl PartFile {
 
     /// Appends rows. After an error nothing but `drop` may follow.
     pub fn write(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
+        self.rows += rows.num_rows() as u64;
         match &mut self.output {
             Some(Output::Text { encoder, buffer, stream }) => {
                 encoder.encode(rows, kinds, buffer)?;

@@ -37,7 +37,7 @@ use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::tuning;
 use crate::settings::version::{self, PlanRule, PlanVersion};
-use crate::settings::{LengthPolicy, Settings, roles, text};
+use crate::settings::{LengthPolicy, Settings, roles, s3, text};
 use crate::stream::program::Program;
 use crate::time::Zone;
 
@@ -127,8 +127,13 @@ fn plan_script(
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
     }
-    let unknown: Vec<_> =
-        parsed.script.statements.iter_mut().flat_map(|statement| resolve(statement, &options.secrets, connectors)).collect();
+    let defaults = s3::of_job(&options.config, &parsed.script.statements)?;
+    let unknown: Vec<_> = parsed
+        .script
+        .statements
+        .iter_mut()
+        .flat_map(|statement| resolve(statement, &options.secrets, connectors, &defaults))
+        .collect();
     if !unknown.is_empty() {
         parsed.errors.extend(unknown);
         return Err(Diagnostics(parsed.errors));
@@ -175,15 +180,21 @@ fn plan_script(
     Ok((planner.version_setting.or(options.version), planner.finish(whole)))
 }
 
-/// Attaches connectors and secret values to a statement's options. Returns an error for each missing secret.
-fn resolve(statement: &mut Statement, secrets: &Secrets, connectors: &Connectors) -> Vec<Diagnostic> {
+/// Attaches connectors, settings and secret values to a statement's options. Returns an error for each missing secret.
+fn resolve(
+    statement: &mut Statement,
+    secrets: &Secrets,
+    connectors: &Connectors,
+    settings: &BTreeMap<String, String>,
+) -> Vec<Diagnostic> {
     let options = match &mut statement.kind {
         StatementKind::CreateTable(create) => &mut create.options,
         StatementKind::CreateSink(create) => &mut create.options,
-        StatementKind::Explain(explain) => return resolve(&mut explain.statement, secrets, connectors),
+        StatementKind::Explain(explain) => return resolve(&mut explain.statement, secrets, connectors, settings),
         _ => return Vec::new(),
     };
     options.set_connectors(connectors);
+    options.set_settings(settings);
     options.resolve(secrets)
 }
 

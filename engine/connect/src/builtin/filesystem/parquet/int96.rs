@@ -1,13 +1,14 @@
 //! Timestamps of type INT96, which Spark and Flink write by default. In nanoseconds only the years 1677 to 2262 fit in 64 bits,
 //! and others would silently overflow, so these timestamps are read in microseconds.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use ::parquet::basic::Type as PhysicalType;
 use ::parquet::errors::Result;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
+
+use super::input::Input;
 
 /// The zone that marks INT96 columns. They are instants in Spark and local times in Flink, so the table's type decides.
 const ZONE: &str = "+00:00";
@@ -18,7 +19,7 @@ pub fn is_marked(zone: Option<&str>) -> bool {
 }
 
 /// A file's metadata, with INT96 columns in microseconds.
-pub fn load(file: &File) -> Result<ArrowReaderMetadata> {
+pub fn load(file: &Input) -> Result<ArrowReaderMetadata> {
     let found = ArrowReaderMetadata::try_new(Arc::new(super::footer::read(file)?), ArrowReaderOptions::new())?;
     let physical: Vec<PhysicalType> = found.parquet_schema().columns().iter().map(|leaf| leaf.physical_type()).collect();
     if !physical.contains(&PhysicalType::INT96) {

@@ -3,10 +3,9 @@
 
 mod convert;
 mod footer;
+mod input;
 mod int96;
 
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 
 use ::parquet::arrow::ProjectionMask;
@@ -18,7 +17,9 @@ use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 
 use self::convert::{Slot, convert, find, fits};
+use self::input::Input;
 use super::failure::{Damage, Failure};
+use super::listing::FileInfo;
 use crate::batch::Weights;
 use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic};
@@ -31,33 +32,38 @@ use crate::format::names::Target;
 const BATCH_ROWS: usize = 8192;
 
 /// The compressed bytes of each row group of a file.
-pub fn row_groups(path: &Path) -> Result<Vec<u64>, Failure> {
-    let builder = open(path)?;
+pub fn row_groups(file: &FileInfo) -> Result<Vec<u64>, Failure> {
+    let (builder, _) = open(file)?;
     Ok(builder.metadata().row_groups().iter().map(|group| group.compressed_size().max(0) as u64).collect())
 }
 
 /// The columns that a file declares.
-pub fn columns(path: &Path) -> Result<SchemaRef, Diagnostic> {
-    match open(path) {
-        Ok(builder) => Ok(Arc::clone(builder.schema())),
+pub fn columns(file: &FileInfo) -> Result<SchemaRef, Diagnostic> {
+    match open(file) {
+        Ok((builder, _)) => Ok(Arc::clone(builder.schema())),
         Err(Failure::Damaged(damage)) => {
-            Err(Diagnostic::new(Code::CorruptFile, format!("file '{}': {}", path.display(), damage.message)))
+            Err(Diagnostic::new(Code::CorruptFile, format!("file '{}': {}", file.path.display(), damage.message)))
         }
         Err(Failure::Other(error)) => Err(error),
     }
 }
 
-fn open(path: &Path) -> Result<ParquetRecordBatchReaderBuilder<File>, Failure> {
-    let file = File::open(path).map_err(|e| {
+fn open(file: &FileInfo) -> Result<(ParquetRecordBatchReaderBuilder<Input>, Input), Failure> {
+    let input = Input::open(file).map_err(|e| {
         Failure::Other(match e.kind() {
             std::io::ErrorKind::NotFound => {
-                Diagnostic::new(Code::PathNotFound, format!("file '{}' no longer exists", path.display()))
+                Diagnostic::new(Code::PathNotFound, format!("file '{}' no longer exists", file.path.display()))
             }
-            _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{}': {e}", path.display())),
+            _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{}': {e}", file.path.display())),
         })
     })?;
-    let metadata = int96::load(&file).map_err(|e| corrupt(&e))?;
-    Ok(ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata))
+    let metadata = int96::load(&input).map_err(|e| undecodable(&input, &e))?;
+    Ok((ParquetRecordBatchReaderBuilder::new_with_metadata(input.clone(), metadata), input))
+}
+
+/// An error of the decoder means damage, unless it didn't get the bytes.
+fn undecodable(input: &Input, error: &dyn std::fmt::Display) -> Failure {
+    input.failure().map_or_else(|| corrupt(error), Failure::Other)
 }
 
 fn corrupt(error: &dyn std::fmt::Display) -> Failure {
@@ -67,6 +73,7 @@ fn corrupt(error: &dyn std::fmt::Display) -> Failure {
 /// Reads one row group, or all in order.
 pub struct GroupReader {
     reader: ParquetRecordBatchReader,
+    input: Input,
     /// For each column of the schema: its index in the reader's batches.
     indexes: Vec<Option<usize>>,
     schema: SchemaRef,
@@ -79,9 +86,9 @@ pub struct GroupReader {
 
 impl GroupReader {
     /// Opens row group `group` of a file, or all its groups, for the columns of `schema`.
-    pub fn open(path: &Path, group: Option<usize>, schema: &SchemaRef) -> Result<Self, Failure> {
-        let builder = open(path)?;
-        let origin = path.display().to_string();
+    pub fn open(file: &FileInfo, group: Option<usize>, schema: &SchemaRef) -> Result<Self, Failure> {
+        let (builder, input) = open(file)?;
+        let origin = file.path.display().to_string();
         let in_file = Arc::clone(builder.schema());
         let mut roots = Vec::new();
         let names = in_file.fields().iter().map(|field| field.name().as_str());
@@ -127,8 +134,18 @@ impl GroupReader {
             let message = "LZO compression is not supported: rewrite the file with zstd, snappy, gzip, lz4 or Brotli".to_owned();
             return Err(Failure::Damaged(Damage { message }));
         }
+        let chunks = groups[range.clone()].iter().flat_map(|group| group.columns().iter().enumerate());
+        input.select(chunks.filter(|(leaf, _)| mask.leaf_included(*leaf)).map(|(_, chunk)| chunk));
         let reader = builder.with_projection(mask).with_row_groups(range.collect()).with_batch_size(BATCH_ROWS).build();
-        Ok(Self { reader: reader.map_err(|e| corrupt(&e))?, indexes, schema: Arc::clone(schema), origin, row, end })
+        Ok(Self {
+            reader: reader.map_err(|e| undecodable(&input, &e))?,
+            input,
+            indexes,
+            schema: Arc::clone(schema),
+            origin,
+            row,
+            end,
+        })
     }
 
     /// The number in the file of the row that is read next, from 1.
@@ -141,10 +158,13 @@ impl GroupReader {
         let Some(batch) = self.reader.next() else {
             return match self.end.saturating_sub(self.row) {
                 0 => Ok(None),
-                missing => Err(corrupt(&format_args!("a row group lacks {missing} of the rows that the footer declares"))),
+                missing => Err(undecodable(
+                    &self.input,
+                    &format_args!("a row group lacks {missing} of the rows that the footer declares"),
+                )),
             };
         };
-        let batch = batch.map_err(|e| corrupt(&e))?;
+        let batch = batch.map_err(|e| undecodable(&self.input, &e))?;
         self.decoded(&batch).map(Some).map_err(Failure::Other)
     }
 

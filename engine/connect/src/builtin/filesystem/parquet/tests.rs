@@ -1,4 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
+use std::fs::File;
+use std::path::Path;
+
 use ::parquet::data_type::{Int32Type, Int96, Int96Type};
 use ::parquet::file::writer::SerializedFileWriter;
 use ::parquet::schema::parser::parse_message_type;
@@ -6,10 +9,15 @@ use arrow::array::{Array, AsArray, Decimal256Array, DictionaryArray, NullArray, 
 use arrow::datatypes::{Int8Type, Schema, TimeUnit, TimestampMicrosecondType, i256};
 
 use super::*;
+use crate::builtin::filesystem::listing::stat_file;
+
+fn listed(path: &Path) -> FileInfo {
+    stat_file(path).unwrap().unwrap()
+}
 
 fn read(path: &Path, fields: Vec<Field>) -> Result<Decoded, Failure> {
     let schema: SchemaRef = Arc::new(Schema::new(fields));
-    let mut reader = GroupReader::open(path, Some(0), &schema)?;
+    let mut reader = GroupReader::open(&listed(path), Some(0), &schema)?;
     Ok(reader.next()?.unwrap())
 }
 
@@ -125,7 +133,7 @@ fn footers_of_old_writers_are_corrected_and_missing_rows_are_an_error() {
         assert_eq!(read(&path, column()).unwrap().lines, [1, 2, 3]);
     }
     write_with_footer(&path, 5, 5, None);
-    let mut reader = GroupReader::open(&path, Some(0), &Arc::new(Schema::new(column()))).unwrap();
+    let mut reader = GroupReader::open(&listed(&path), Some(0), &Arc::new(Schema::new(column()))).unwrap();
     assert_eq!(reader.next().unwrap().unwrap().lines, [1, 2, 3]);
     assert!(matches!(reader.next(), Err(Failure::Damaged(damage)) if damage.message.contains("lacks 2 of the rows")));
 }

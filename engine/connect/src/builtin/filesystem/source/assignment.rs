@@ -51,12 +51,13 @@ pub(super) fn numbered(path: &Path) -> Vec<Vec<u8>> {
     path.iter().map(|name| padded(name.as_bytes())).collect()
 }
 
-/// A digest of paths, sizes and row groups. It leaves out times and inodes, which differ between copies of one folder.
+/// A digest of paths, sizes, row groups and ETags. It leaves out times and inodes, which differ between copies of one folder.
 pub(super) fn digest(splits: &[Split]) -> u64 {
     let mut digest = XxHash3_64::new();
     for split in splits {
         let facts = [name_of(&split.file.path), split.file.size, split.group.map_or(u64::MAX, |group| group as u64)];
         digest.write(facts.map(u64::to_le_bytes).as_flattened());
+        digest.write(split.file.object.as_ref().and_then(|object| object.etag()).unwrap_or_default().as_bytes());
     }
     digest.finish()
 }

@@ -425,7 +425,7 @@ mod tests {
     const ALONE: CoreInit = CoreInit { core: CoreId(0), cores: 1 };
 
     fn file(path: &str, identity: u64, changed_us: i64) -> FileInfo {
-        FileInfo { path: path.into(), size: 1, modified_us: 0, changed_us, identity: Some(identity) }
+        FileInfo { path: path.into(), size: 1, modified_us: 0, changed_us, identity: Some(identity), object: None }
     }
 
     /// Applies the reported changes to `position`; returns their count.

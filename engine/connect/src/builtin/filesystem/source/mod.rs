@@ -15,7 +15,7 @@ mod rescale;
 mod sharing;
 mod watch;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,10 +37,14 @@ use super::failure::{Damage, Failure, unreadable};
 use super::listing::{FileInfo, Pattern, stat_file};
 use super::{ALLOW_SHORTER, parquet, partition};
 use crate::connect::lookup::Snapshot;
-use crate::connect::{CoreInit, JobRun, Position, Ring, Source, SourceReader, SourceRef, TableSpec};
+use crate::connect::{ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, SourceReader, SourceRef, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::{Decoder, Format, FormatKind, TextOptions, debezium};
 use crate::ids::{CoreId, SplitId};
+use crate::s3::{Access, in_parallel};
+
+/// How many Parquet footers are requested from S3 at once.
+const FOOTERS_MAX: usize = 16;
 
 /// The planned source; see [`super::SPEC`].
 #[derive(Debug)]
@@ -97,7 +101,11 @@ impl FileSource {
         super::pass_over(options, &["sink.", "partition."]);
         let path = options.required("path")?;
         let is_recursive = options.bool("source.recursive")?.unwrap_or(true);
-        let pattern = Pattern::parse(path, is_recursive).map_err(|reason| options.invalid("path", reason))?;
+        let pattern = match super::s3_client(options, Access::Read)? {
+            Some(client) => Pattern::on_s3(client, is_recursive, options.text("source.monitor-interval").is_some()),
+            None => Pattern::parse(path, is_recursive),
+        };
+        let pattern = pattern.map_err(|reason| options.invalid("path", reason))?;
         let format = Format::read(options)?;
         let text = TextOptions::read(options, &format)?;
         let compression = options.choice("compression", compression::WORDS)?.and_then(Compression::from_word);
@@ -165,6 +173,10 @@ impl FileSource {
         })
     }
 
+    pub fn is_on_s3(&self) -> bool {
+        self.shared.pattern.client().is_some()
+    }
+
     fn faulty(&self) -> Arc<FaultyFiles> {
         self.faulty.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -174,7 +186,9 @@ impl FileSource {
     }
 
     fn verifier(&self, init: CoreInit) -> Option<Verifier> {
-        self.mailbox().map(|mailbox| Verifier::new(mailbox, init, self.shared.pattern.base()))
+        // All workers see the same bucket.
+        let mailbox = self.mailbox().filter(|_| !self.is_on_s3());
+        mailbox.map(|mailbox| Verifier::new(mailbox, init, self.shared.pattern.base()))
     }
 
     /// The first core reads all files of a changelog, and the others are idle.
@@ -203,7 +217,7 @@ impl Shared {
     fn resume(&self, position: &Position, faulty: Option<&FaultyFiles>) -> Result<(Positions, VecDeque<(SplitId, Split)>)> {
         let resume =
             |splits: &[Split]| Positions::resume(position, splits, self.traits(), &|path| self.compression_of(path), faulty);
-        if self.monitor_interval.is_some() || Positions::are_done(position) {
+        if self.monitor_interval.is_some() || self.pattern.client().is_some() || Positions::are_done(position) {
             resume(&self.splits_left(position)?)
         } else {
             resume(self.splits()?)
@@ -229,8 +243,7 @@ impl Shared {
             if files.is_empty() && self.pattern.is_glob() && self.monitor_interval.is_none() {
                 return Err(self.pattern.not_found());
             }
-            let splits = files.into_iter().map(|file| self.splits_of(file));
-            Ok(splits.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+            self.splits_of_all(files)
         };
         match self.splits.get_or_init(list) {
             Ok(splits) => Ok(splits),
@@ -240,6 +253,10 @@ impl Shared {
 
     /// The splits of the files that a position has yet to read, under their current names, if they still exist.
     fn splits_left(&self, position: &Position) -> Result<Vec<Split>> {
+        if let Some(client) = self.pattern.client().filter(|_| !Positions::are_done(position)) {
+            let paths: HashSet<_> = Positions::files(position)?.into_iter().map(|(path, _)| path).collect();
+            return self.splits_of_all(self.pattern.objects_among(client, &|path| paths.contains(path))?);
+        }
         let mut by_identity: Option<HashMap<u64, FileInfo>> = None;
         let mut splits = Vec::new();
         for (path, identity) in Positions::files(position)? {
@@ -287,12 +304,21 @@ impl Shared {
         }
     }
 
+    fn splits_of_all(&self, files: Vec<FileInfo>) -> Result<Vec<Split>> {
+        let splits = if self.pattern.client().is_some() && matches!(self.format.kind, FormatKind::Parquet(_)) {
+            in_parallel(&files, FOOTERS_MAX, |file| self.splits_of(file.clone()))
+        } else {
+            files.into_iter().map(|file| self.splits_of(file)).collect()
+        };
+        Ok(splits?.into_iter().flatten().collect())
+    }
+
     fn splits_of(&self, file: FileInfo) -> Result<Vec<Split>> {
         let file = Arc::new(file);
         if !matches!(self.format.kind, FormatKind::Parquet(_)) {
             return Ok(vec![Split { bytes: file.size, file, group: None, damage: None }]);
         }
-        match parquet::row_groups(&file.path) {
+        match parquet::row_groups(&file) {
             Ok(groups) => {
                 let has_several = groups.len() > 1;
                 let split =
@@ -335,6 +361,10 @@ impl Source for FileSource {
         Ok(Some(Snapshot { version: version.finish(), source: Self::from_shared(shared) }))
     }
 
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        Some(self)
+    }
+
     fn is_resumable(&self) -> bool {
         true
     }
@@ -370,7 +400,15 @@ impl Source for FileSource {
         *self.mailbox.lock().unwrap_or_else(PoisonError::into_inner) = (run.workers() > 1).then(|| Arc::new(Mailbox::new(run)));
         self.lull.begin(run.worker(), run.workers());
         *self.faulty.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(FaultyFiles::load(run)?);
-        Ok(())
+        let Some(client) = self.shared.pattern.client() else { return Ok(()) };
+        client.retries.begin(run);
+        // Only files that are gone may look like no files to `fixed_splits`, not an outage.
+        let failure = self.is_bounded().then(|| self.shared.splits().err()).flatten();
+        failure.filter(|error| error.code != Code::PathNotFound).map_or(Ok(()), Err)
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.shared.pattern.client().map(|client| client.status()).unwrap_or_default()
     }
 
     fn watermark_reached(&self, watermark_us: i64) {

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ffi::OsStr;
-use std::fs::File;
 use std::hash::Hasher as _;
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -28,6 +27,7 @@ use crate::connect::{Position, Rejected, SourceBatch, SourceEvent};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
 use crate::ids::SplitId;
+use crate::s3::failure_in;
 
 /// A hash of the start of a file's uncompressed content. It keeps a position from being applied to another file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,13 +47,14 @@ impl Head {
     }
 
     /// Reads up to `bytes` of a file.
-    pub fn read(path: &Path, compression: Compression, bytes: usize) -> Result<Self> {
+    pub fn read(file: &FileInfo, compression: Compression, bytes: usize) -> Result<Self> {
         let mut start = HeadHasher::default();
-        let content = File::open(path).and_then(|file| compression.reader(file, Default::default()));
+        let content = file.open().and_then(|file| compression.reader(file, Default::default()));
         match content.and_then(|content| io::copy(&mut content.take(bytes as u64), &mut start)) {
-            Err(error) if error.raw_os_error().is_some() => Err(unreadable(path, &error)),
+            Err(error) if error.raw_os_error().is_some() => Err(unreadable(&file.path, &error)),
             // Content that cannot be decompressed is shorter, and so doesn't match.
-            Ok(_) | Err(_) => Ok(start.head()),
+            Err(error) => failure_in(&error).map_or(Ok(start.head()), Err),
+            Ok(_) => Ok(start.head()),
         }
     }
 }
@@ -303,13 +304,12 @@ impl SplitPosition {
     /// The split to read, among those of the file as it is now. A file may have been corrected, but not where it was read.
     fn split_in(&self, splits: &[Split], compression: Compression) -> Result<Split> {
         let file = &splits[0].file;
+        let is_same = file.size == self.size && (file.object.is_none() || file.identity == self.identity);
         let split = match self.group {
             // A Parquet file that was damaged, or had one row group, may have several now.
             None => Some(Split { group: None, bytes: file.size, ..splits[0].clone() }),
             // Other row groups may be finished, and a rewritten file divides its rows differently.
-            Some(group) => {
-                splits.get(group).filter(|_| file.size == self.size).map(|split| Split { group: self.group, ..split.clone() })
-            }
+            Some(group) => splits.get(group).filter(|_| is_same).map(|split| Split { group: self.group, ..split.clone() }),
         };
         let path = file.path.display();
         let message = match split {
@@ -358,10 +358,9 @@ impl SplitPosition {
     fn has_read_part(&self, file: &FileInfo, compression: Compression) -> Result<bool> {
         let is_untouched = file.size == self.size && file.identity.is_some() && file.identity == self.identity;
         match self.decoded.filter(|_| !is_untouched) {
+            None if file.object.is_some() => Ok(is_untouched),
             None if file.size < self.size => Ok(false),
-            decoded => {
-                decoded.or(self.head).map_or(Ok(true), |head| Ok(Head::read(&file.path, compression, head.bytes)? == head))
-            }
+            decoded => decoded.or(self.head).map_or(Ok(true), |head| Ok(Head::read(file, compression, head.bytes)? == head)),
         }
     }
 
@@ -530,6 +529,9 @@ impl Positions {
             let split = entry.split_in(splits, compression(&splits[0].file.path))?;
             faulty.map_or(Ok(()), |faulty| entry.check_length(&split.file, traits, faulty))?;
             entry.size = split.file.size;
+            if split.file.object.is_some() {
+                entry.identity = split.file.identity;
+            }
             let skip = match entry.last_line {
                 Some(last) => Skip { since: last.delivered, last_line: Some(last.number), ..Skip::default() },
                 None => Skip { old: entry.old, since: entry.since, counts_gaps: traits.has_tombstones, ..Skip::default() },

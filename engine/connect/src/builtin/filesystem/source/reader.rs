@@ -1,7 +1,6 @@
 //! One core's reader: opens its splits in turn and delivers their rows.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,6 +94,8 @@ pub(super) struct Reader {
     /// Decoders of finished files, for reuse.
     spare: Vec<Box<dyn Decoder>>,
     has_failed: bool,
+    /// The job was stopped while a poll waited for S3. That poll may have half changed the position, so it is never reported.
+    is_interrupted: bool,
     ready: Ready,
     /// What to answer once all that is ready has been delivered.
     answer: SourcePoll,
@@ -116,8 +117,21 @@ impl SourceReader for Reader {
                 format!("table '{}': file reader was polled after an error", self.shared.table),
             ));
         }
+        if self.is_interrupted {
+            return Ok(SourcePoll::Idle);
+        }
+        if let Some(client) = self.shared.pattern.client() {
+            client.retries.wait_out_outages();
+        }
         let mut ready = std::mem::take(&mut self.ready);
         let answer = if ready.is_empty() { self.try_poll(rows_max, &mut ready) } else { Ok(self.answer) };
+        if answer.as_ref().is_err_and(|error| error.code == Code::SourceUnavailable)
+            && self.shared.pattern.client().is_some_and(|client| client.retries.is_stopped())
+        {
+            (self.is_interrupted, self.ended_step, self.watch) = (true, false, None);
+            self.positions = Positions::default();
+            return Ok(SourcePoll::More);
+        }
         let noted = ready
             .faulty_splits()
             .filter_map(|split| self.positions.fault_key(split))
@@ -132,6 +146,12 @@ impl SourceReader for Reader {
 
     fn ended_step(&self) -> bool {
         self.ended_step
+    }
+
+    fn read_in_order(&mut self, rank: &dyn Fn(SplitId) -> i64) {
+        if !self.shared.is_changelog() {
+            self.queue.make_contiguous().sort_by_key(|(id, _)| rank(*id));
+        }
     }
 
     fn hold(&mut self, splits: &[SplitId]) {
@@ -191,6 +211,7 @@ impl Reader {
             held: Vec::new(),
             spare: Vec::new(),
             has_failed: false,
+            is_interrupted: false,
             ready: Ready::default(),
             answer: SourcePoll::More,
             ended_step: false,
@@ -301,11 +322,12 @@ impl Reader {
     /// Opens a split, even if its file was renamed since discovery.
     fn begin(&mut self, id: SplitId, mut split: Split, out: &mut Ready) -> Result<()> {
         // In a watched folder another file may have taken the name.
-        let is_moved = match stat_file(&split.file.path) {
-            Ok(Some(file)) => self.watch.is_some() && file.identity != split.file.identity,
-            Ok(None) => true,
-            Err(_) => false,
-        };
+        let is_moved = split.file.object.is_none()
+            && match stat_file(&split.file.path) {
+                Ok(Some(file)) => self.watch.is_some() && file.identity != split.file.identity,
+                Ok(None) => true,
+                Err(_) => false,
+            };
         if is_moved && let Ok(Some(file)) = self.shared.renamed(split.file.identity) {
             split.file = Arc::new(file);
         }
@@ -319,9 +341,12 @@ impl Reader {
         }
         let path = &split.file.path;
         if matches!(self.shared.format.kind, FormatKind::Parquet(_)) {
-            match parquet::GroupReader::open(path, split.group, &self.shared.data) {
+            match parquet::GroupReader::open(&split.file, split.group, &self.shared.data) {
                 Ok(reader) => {
-                    self.positions.set_head(id, Head::read(path, Compression::None, Head::BYTES_MAX)?);
+                    // An object is recognised by its ETag.
+                    if split.file.object.is_none() {
+                        self.positions.set_head(id, Head::read(&split.file, Compression::None, Head::BYTES_MAX)?);
+                    }
                     self.current = Some(Current::Group { id, split, reader: Box::new(reader) });
                 }
                 Err(Failure::Damaged(damage)) => self.abandon_split(id, &split, damage, None, out),
@@ -330,7 +355,7 @@ impl Reader {
             return Ok(());
         }
         let compression = self.shared.compression_of(path);
-        let content = File::open(path).and_then(|file| compression.reader(file, Arc::clone(&self.read_bytes)));
+        let content = split.file.open().and_then(|file| compression.reader(file, Arc::clone(&self.read_bytes)));
         let content = match content.map_err(|e| read_error(path, compression, &e)) {
             Ok(content) => content,
             Err(Failure::Damaged(damage)) => {

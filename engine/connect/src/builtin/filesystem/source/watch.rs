@@ -108,7 +108,7 @@ impl Watch {
         let mut files = shared.pattern.list_unless(&mut |path| self.known.has(path))?;
         shared.sort(&mut files);
         let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;
-        let (mut splits, mut freed) = (Vec::new(), HashSet::new());
+        let (mut own, mut freed) = (Vec::new(), HashSet::new());
         for file in files {
             let mut old_name = self.known.name_before(&file);
             // If it still has its old name too, this is a hard link, which counts as another file.
@@ -120,11 +120,11 @@ impl Watch {
             freed.extend(old_name);
             freed.remove(&name_of(&file.path));
             if self.see(&file, old_name.is_some()) {
-                for split in shared.splits_of(file)? {
-                    splits.push((self.take_id(&shared.table)?, split));
-                }
+                own.push(file);
             }
         }
+        let splits = shared.splits_of_all(own)?.into_iter().map(|split| Ok((self.take_id(&shared.table)?, split)));
+        let splits = splits.collect::<Result<Vec<_>>>()?;
         // A file that takes the name of a renamed one, as in log rotation, is a new file.
         self.known.forget(&freed);
         self.known.end_scan();

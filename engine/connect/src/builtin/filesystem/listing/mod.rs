@@ -1,23 +1,28 @@
 //! Resolves a path to a list of files.
 
+mod objects;
+
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use regex::Regex;
 use twox_hash::XxHash3_64;
 
 use crate::error::{Code, Diagnostic, Result};
+use crate::s3::{Client, Object, RangeReader};
 
 /// Larger listings are refused rather than kept in memory.
 pub const FILES_MAX: usize = 1_000_000;
 /// The maximum folder depth; anything deeper is probably a symlink loop.
 const DEPTH_MAX: usize = 64;
+const GLOB_CHARACTERS: [char; 4] = ['*', '?', '[', '{'];
 
 /// A file of the input, as it was when it was found.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct FileInfo {
     /// The path, as found under the option's path.
     pub path: PathBuf,
@@ -27,8 +32,20 @@ pub struct FileInfo {
     pub modified_us: i64,
     /// The last change of name, owner, mode or content (ctime), which can't be backdated.
     pub changed_us: i64,
-    /// Identifies the file across renames; `None` if the creation time is unavailable.
+    /// Identifies the file across renames; `None` if the creation time is unavailable. On S3 it identifies one version.
     pub identity: Option<u64>,
+    /// Set if it is on S3.
+    pub object: Option<Arc<Object>>,
+}
+
+impl FileInfo {
+    /// Its stored bytes. Reads of an object fail if it was replaced since it was found.
+    pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(match &self.object {
+            Some(object) => Box::new(RangeReader::new(object.clone(), 0..self.size)),
+            None => Box::new(fs::File::open(&self.path)?),
+        })
+    }
 }
 
 /// What a listing has found so far.
@@ -36,6 +53,14 @@ struct Found<'a> {
     files: Vec<FileInfo>,
     /// Files that need not be looked at.
     skips: &'a mut dyn FnMut(&Path) -> bool,
+}
+
+impl Found<'_> {
+    fn sorted(mut self) -> Vec<FileInfo> {
+        self.files.sort_by(|a, b| a.path.cmp(&b.path));
+        self.files.dedup_by(|a, b| a.path == b.path);
+        self.files
+    }
 }
 
 /// A path option: a file, a folder or a glob.
@@ -46,38 +71,28 @@ pub struct Pattern {
     /// A pattern for each part of the path after `base`; `None` in it stands for `**`. Empty: no glob.
     parts: Vec<Option<Regex>>,
     base: PathBuf,
+    /// Set if the path is on S3.
+    client: Option<Arc<Client>>,
+    /// On S3 a folder only exists once it has an object.
+    may_be_missing: bool,
 }
 
 impl Pattern {
-    /// Parses the option's value; `Err` explains why it is invalid.
+    /// Parses a local path; `Err` explains why it is invalid.
     pub fn parse(text: &str, is_recursive: bool) -> std::result::Result<Self, String> {
         let plain = strip_scheme(text)?;
         if plain.is_empty() {
             return Err("is empty".into());
         }
         // An existing file with these characters in its name takes precedence over a glob.
-        let is_glob = plain.contains(['*', '?', '[', '{']) && fs::symlink_metadata(plain).is_err();
-        let (mut base, mut parts) = (PathBuf::new(), Vec::new());
-        if is_glob {
-            if plain.starts_with('/') {
-                base.push("/");
-            }
-            for part in plain.split('/').filter(|p| !p.is_empty()) {
-                if parts.is_empty() && !part.contains(['*', '?', '[', '{']) {
-                    base.push(part);
-                } else if part == "**" {
-                    parts.push(None);
-                } else {
-                    parts.push(Some(glob_regex(part)?));
-                }
-            }
-            if base.as_os_str().is_empty() {
-                base.push(".");
-            }
-        } else {
-            base.push(plain);
-        }
-        Ok(Self { text: text.to_owned(), is_recursive, parts, base })
+        let is_glob = plain.contains(GLOB_CHARACTERS) && fs::symlink_metadata(plain).is_err();
+        let (base, parts) = if is_glob { parse_glob(plain)? } else { (plain.into(), Vec::new()) };
+        Ok(Self { text: text.to_owned(), is_recursive, parts, base, client: None, may_be_missing: false })
+    }
+
+    /// The client, if the path is on S3.
+    pub fn client(&self) -> Option<&Arc<Client>> {
+        self.client.as_ref()
     }
 
     /// Lists the matching files, sorted by path. Hidden files and folders, and those that start with `_`, are left out unless the
@@ -89,20 +104,19 @@ impl Pattern {
     /// Like `list`, but omits files for which `skips` returns true, without reading their metadata.
     pub fn list_unless(&self, skips: &mut dyn FnMut(&Path) -> bool) -> Result<Vec<FileInfo>> {
         let mut found = Found { files: Vec::new(), skips };
-        if self.parts.is_empty() {
+        if let Some(client) = &self.client {
+            self.objects(client, &mut found)?;
+        } else if self.parts.is_empty() {
             let metadata = fs::metadata(&self.base).map_err(|e| self.unreadable(&self.base, &e))?;
             if metadata.is_dir() {
                 self.folder(&self.base, 0, &mut found)?;
             } else {
-                self.add(self.base.clone(), &metadata, &mut found)?;
+                self.add(self.base.clone(), &mut found, |path| info(path, &metadata))?;
             }
         } else {
             self.glob(&self.base, &self.parts, 0, &mut found)?;
         }
-        let mut files = found.files;
-        files.sort_by(|a, b| a.path.cmp(&b.path));
-        files.dedup_by(|a, b| a.path == b.path);
-        Ok(files)
+        Ok(found.sorted())
     }
 
     /// The file, or the folder that contains all matching files.
@@ -113,7 +127,10 @@ impl Pattern {
     /// The error for a path that matches no file.
     pub fn not_found(&self) -> Diagnostic {
         Diagnostic::new(Code::PathNotFound, format!("no file matches '{}'", self.text))
-            .hint("relative paths start at the job's working directory; files whose names start with '.' or '_' are ignored")
+            .hint(match self.client {
+Some(_) => "end the path with '*' to match the start of a name; empty objects and names that start with '.' or '_' are ignored",
+None => "relative paths start at the job's working directory; files whose names start with '.' or '_' are ignored",
+})
     }
 
     /// Whether an empty listing is an error: a glob that matches nothing is, an empty folder is not.
@@ -133,7 +150,7 @@ impl Pattern {
 
     fn folder(&self, folder: &Path, depth: usize, found: &mut Found<'_>) -> Result<()> {
         for (path, name) in self.entries(folder, depth, found)? {
-            if name.starts_with(['.', '_']) {
+            if is_hidden(&name) {
                 continue;
             }
             let Some(metadata) = self.metadata(&path)? else { continue };
@@ -142,7 +159,7 @@ impl Pattern {
                     self.folder(&path, depth + 1, found)?;
                 }
             } else {
-                self.add(path, &metadata, found)?;
+                self.add(path, found, |path| info(path, &metadata))?;
             }
         }
         Ok(())
@@ -157,22 +174,21 @@ impl Pattern {
                 return self.folder(folder, depth, found);
             }
             for (path, name) in self.entries(folder, depth, found)? {
-                if !name.starts_with(['.', '_']) && self.metadata(&path)?.is_some_and(|m| m.is_dir()) {
+                if !is_hidden(&name) && self.metadata(&path)?.is_some_and(|m| m.is_dir()) {
                     self.glob(&path, parts, depth + 1, found)?;
                 }
             }
             return Ok(());
         };
         for (path, name) in self.entries(folder, depth, found)? {
-            let is_named = part.as_str().starts_with(r"^\.") || part.as_str().starts_with("^_");
-            if !part.is_match(&name) || (name.starts_with(['.', '_']) && !is_named) {
+            if !matches_name(part, &name) {
                 continue;
             }
             let Some(metadata) = self.metadata(&path)? else { continue };
             match (metadata.is_dir(), rest.is_empty()) {
                 (true, true) => self.folder(&path, depth + 1, found)?,
                 (true, false) => self.glob(&path, rest, depth + 1, found)?,
-                (false, true) => self.add(path, &metadata, found)?,
+                (false, true) => self.add(path, found, |path| info(path, &metadata))?,
                 (false, false) => {}
             }
         }
@@ -211,7 +227,7 @@ impl Pattern {
         }
     }
 
-    fn add(&self, path: PathBuf, metadata: &fs::Metadata, found: &mut Found<'_>) -> Result<()> {
+    fn add(&self, path: PathBuf, found: &mut Found<'_>, describe: impl FnOnce(PathBuf) -> FileInfo) -> Result<()> {
         if (found.skips)(&path) {
             return Ok(());
         }
@@ -219,7 +235,7 @@ impl Pattern {
             return Err(Diagnostic::new(Code::SourceUnavailable, format!("'{}' matches more than {FILES_MAX} files", self.text))
                 .hint("use a narrower path"));
         }
-        found.files.push(info(path, metadata));
+        found.files.push(describe(path));
         Ok(())
     }
 }
@@ -250,6 +266,7 @@ fn info(path: PathBuf, metadata: &fs::Metadata) -> FileInfo {
         modified_us: metadata.modified().map_or(0, since_1970_us),
         changed_us: metadata.ctime().saturating_mul(1_000_000).saturating_add(metadata.ctime_nsec() / 1000),
         identity,
+        object: None,
     }
 }
 
@@ -263,10 +280,40 @@ pub fn strip_scheme(text: &str) -> std::result::Result<&str, String> {
         });
     }
     if rest.starts_with("//") {
-        Err(format!("has the unsupported scheme '{scheme}://'; only local files are supported"))
+        Err(format!("has the unsupported scheme '{scheme}://'; only local files and s3:// are supported"))
     } else {
         Ok(text)
     }
+}
+
+fn is_hidden(name: &str) -> bool {
+    name.starts_with(['.', '_'])
+}
+
+/// A hidden name matches only a part that starts like it.
+fn matches_name(part: &Regex, name: &str) -> bool {
+    part.is_match(name) && (!is_hidden(name) || part.as_str().starts_with(r"^\.") || part.as_str().starts_with("^_"))
+}
+
+/// The folder before the first wildcard, and the patterns after it.
+fn parse_glob(plain: &str) -> std::result::Result<(PathBuf, Vec<Option<Regex>>), String> {
+    let (mut base, mut parts) = (PathBuf::new(), Vec::new());
+    if plain.starts_with('/') {
+        base.push("/");
+    }
+    for part in plain.split('/').filter(|p| !p.is_empty()) {
+        if parts.is_empty() && !part.contains(GLOB_CHARACTERS) {
+            base.push(part);
+        } else if part == "**" {
+            parts.push(None);
+        } else {
+            parts.push(Some(glob_regex(part)?));
+        }
+    }
+    if base.as_os_str().is_empty() {
+        base.push(".");
+    }
+    Ok((base, parts))
 }
 
 /// One part of a glob as a regex.
@@ -318,9 +365,11 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
+    const FILES: [&str; 7] = ["a/1.json", "a/2.csv", "a/.hidden", "a/_SUCCESS", "a/b/3.json", "a/_tmp/4.json", "c/5.json"];
+
     fn folder() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        for path in ["a/1.json", "a/2.csv", "a/.hidden", "a/_SUCCESS", "a/b/3.json", "a/_tmp/4.json", "c/5.json"] {
+        for path in FILES {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "x").unwrap();
@@ -350,11 +399,25 @@ mod tests {
     }
 
     #[test]
+    fn a_glob_matches_the_same_keys_as_local_files() {
+        let dir = folder();
+        for glob in ["*", "**", "*/*", "*/**", "**/*.json", "**/b", "?/_*", "*/.h*", "{a,c}/**/[13-5].*", "*/*/*", "*/1.json/**"]
+        {
+            for is_recursive in [true, false] {
+                let pattern = Pattern::parse(glob, is_recursive).unwrap();
+                let mut keys = FILES.to_vec();
+                keys.retain(|key| pattern.matches(&pattern.parts, &Vec::from_iter(key.split('/'))));
+                assert_eq!(keys, list(dir.path(), glob, is_recursive), "{glob} {is_recursive}");
+            }
+        }
+    }
+
+    #[test]
     fn a_path_that_is_not_there_has_its_code() {
         let dir = folder();
         let pattern = Pattern::parse(&format!("{}/none", dir.path().display()), true).unwrap();
         assert_eq!(pattern.list().unwrap_err().code, Code::PathNotFound);
-        assert!(Pattern::parse("s3://bucket/x", true).is_err());
+        assert!(Pattern::parse("gs://bucket/x", true).is_err());
         assert_eq!(strip_scheme("file:///tmp/x"), Ok("/tmp/x"));
         assert_eq!(strip_scheme("file:/tmp/x"), Ok("/tmp/x"));
     }

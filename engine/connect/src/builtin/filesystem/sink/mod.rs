@@ -1,32 +1,37 @@
 //! Writes part files into a folder, or into one folder per partition.
 
+mod bucket;
+mod destination;
+mod folder;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::datatypes::{Schema, SchemaRef};
 
+use self::bucket::Bucket;
+use self::destination::Destination;
+use self::folder::Folder;
 use super::commit::{CommitRule, Commits, Trigger};
 use super::compression::{self, Compression};
 use super::listing::strip_scheme;
-use super::part::{self, PartFile, poisoned};
+use super::part::PartFile;
 use super::partition;
 use crate::connect::{
-    ChangelogMode, Changes, CoreInit, HeldPieces, JobRun, PARTIAL_COMMITS, Ring, RowKind, RunCheckpoints, Sink, SinkRef,
-    SinkWriter, TableSpec,
+    ChangelogMode, Changes, ConnectorStatus, CoreInit, HeldPieces, JobRun, PARTIAL_COMMITS, Ring, RowKind, RunCheckpoints, Sink,
+    SinkRef, SinkWriter, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
 use crate::format::{Format, FormatKind};
 use crate::ids::Epoch;
+use crate::s3::Access;
 use crate::time::Watermark;
-
-/// How many missing files a warning names.
-const NAMED_FILES_MAX: usize = 5;
 
 /// The planned sink; see [`super::SPEC`].
 #[derive(Debug)]
@@ -38,7 +43,7 @@ pub struct FileSink {
 #[derive(Debug)]
 struct Shared {
     table: String,
-    folder: PathBuf,
+    destination: Box<dyn Destination>,
     /// The columns stored in the files: all but the partition columns.
     data: SchemaRef,
     data_columns: Vec<usize>,
@@ -54,13 +59,9 @@ struct Shared {
     commit: Option<(CommitRule, Commits)>,
     allows_partial_commits: bool,
     held: HeldPieces,
-    /// The first warning of [`Sink::take_missing_output`] since it was last called.
-    missing: Mutex<Option<Diagnostic>>,
     /// Different in each run.
     run: String,
     checkpoints: OnceLock<Checkpoints>,
-    /// Whether the job has several workers.
-    has_peers: AtomicBool,
     /// The checkpoint that the run resumes from.
     resumed_version: AtomicU64,
     /// How many files were begun in this run.
@@ -72,8 +73,6 @@ struct Shared {
 #[derive(Debug)]
 struct Checkpoints {
     job: String,
-    /// The name prefix of all parts of the job. The run's number follows it.
-    job_prefix: String,
     run: u64,
     /// What follows `part-` in the names of this sink's parts.
     name: String,
@@ -85,7 +84,10 @@ impl FileSink {
         let options = spec.options;
         // A table may be both read and written, so source options are accepted but unused.
         super::pass_over(options, &["source."]);
-        let path = strip_scheme(options.required("path")?).map_err(|reason| options.invalid("path", reason))?;
+        let (mut path, client) = (options.required("path")?, super::s3_client(options, Access::Write)?);
+        if client.is_none() {
+            path = strip_scheme(path).map_err(|reason| options.invalid("path", reason))?;
+        }
         if path.is_empty() || path.contains(['*', '?']) {
             return Err(options.invalid("path", "must be a folder for a sink"));
         }
@@ -133,7 +135,10 @@ impl FileSink {
         }
         let shared = Shared {
             table: spec.name.to_owned(),
-            folder: PathBuf::from(path),
+            destination: match client {
+                Some(client) => Box::new(Bucket::new(client, !format.is_append_only())),
+                None => Box::new(Folder::new(spec.name, path, partition_names.len())),
+            },
             data,
             data_columns,
             partition_columns: spec.partitioned_by.clone(),
@@ -148,26 +153,14 @@ impl FileSink {
             commit,
             allows_partial_commits: options.bool(PARTIAL_COMMITS)?.unwrap_or(false),
             held: HeldPieces::default(),
-            missing: Mutex::default(),
             run: run_name(),
             checkpoints: OnceLock::new(),
-            has_peers: AtomicBool::new(false),
             resumed_version: AtomicU64::new(0),
             files: AtomicU64::new(0),
             started: Instant::now(),
         };
         Ok(Arc::new(Self { shared: Arc::new(shared) }))
     }
-}
-
-/// The name prefix of all parts of a job that keeps checkpoints.
-fn parts_of(job: &str) -> String {
-    format!("part-{job}-")
-}
-
-/// The checkpoint that a part file belongs to.
-fn version_of(name: &str) -> Option<u64> {
-    name.rsplit_once("-v")?.1.split('.').next()?.parse().ok()
 }
 
 /// A unique run name, from the start time and the process id.
@@ -181,7 +174,11 @@ fn run_name() -> String {
 
 impl Sink for FileSink {
     fn folder(&self) -> Option<&Path> {
-        Some(&self.shared.folder)
+        self.shared.destination.folder()
+    }
+
+    fn target(&self) -> Option<String> {
+        Some(format!("folder '{}'", self.shared.destination.root().display()))
     }
 
     fn accepts(&self, mode: ChangelogMode) -> bool {
@@ -208,10 +205,18 @@ impl Sink for FileSink {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
-        self.shared.has_peers.store(run.workers() > 1, Ordering::Relaxed);
-        let Some(checkpoints) = &run.checkpoints else { return Ok(()) };
-        self.shared.resumed_version.store(checkpoints.version, Ordering::Relaxed);
-        self.shared.check_published(checkpoints)
+        if let Some(checkpoints) = &run.checkpoints {
+            self.shared.resumed_version.store(checkpoints.version, Ordering::Relaxed);
+        }
+        self.shared.destination.begin(run)
+    }
+
+    fn end(&self) {
+        self.shared.destination.end();
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.shared.destination.status()
     }
 
     fn checkpoint_obstacle(&self) -> Option<Diagnostic> {
@@ -225,45 +230,30 @@ impl Sink for FileSink {
         let shared = &self.shared;
         self.checkpoint_obstacle().map_or(Ok(()), Err)?;
         // Two sinks of one job may write to one table.
-        shared.checkpoints.get_or_init(|| Checkpoints {
-            job: job.to_owned(),
-            job_prefix: parts_of(job),
-            run,
-            name: format!("{job}-{run}-{}", shared.run),
-        });
+        shared.checkpoints.get_or_init(|| Checkpoints { job: job.to_owned(), run, name: format!("{job}-{run}-{}", shared.run) });
         Ok(true)
     }
 
     fn commit(&self, pieces: &[String]) -> Result<()> {
         self.shared.held.release();
-        let newest = pieces.iter().filter_map(|piece| version_of(piece)).max();
-        let mut is_repeated_here = false;
-        if let Some((own, version)) = self.shared.checkpoints.get().zip(newest) {
-            // Another worker's note doesn't show that this one has written to the same disk.
-            is_repeated_here =
-                !self.shared.has_peers.load(Ordering::Relaxed) && part::noted_version(&self.shared.folder, &own.job) >= version;
-            if let Err(error) = part::note_version(&self.shared.folder, &own.job, version) {
-                tracing::debug!(sink = self.shared.table, %error, "cannot record the checkpoint in the folder's attributes");
-            }
-        }
-        let missing = part::publish(pieces, &self.shared.folder)?;
-        if !missing.is_empty() && !is_repeated_here {
-            self.shared.warn_of_missing(&missing);
-        }
-        Ok(())
+        self.shared.destination.commit(self.shared.checkpoints.get().map(|own| own.job.as_str()), pieces)
+    }
+
+    fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
+        self.shared.destination.commit_earlier(earlier, pieces)
     }
 
     fn take_missing_output(&self) -> Option<Diagnostic> {
-        self.shared.missing.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.shared.destination.take_missing_output()
     }
 
     fn piece_bytes(&self, pieces: &[String]) -> u64 {
-        pieces.iter().map(|piece| part::hidden_bytes(piece, &self.shared.folder)).sum()
+        self.shared.destination.piece_bytes(pieces)
     }
 
     fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
         let Some(RunCheckpoints { job, .. }) = &run.checkpoints else { return Ok(None) };
-        Ok(Some(self.shared.published_version(job)?.max(part::noted_version(&self.shared.folder, job))))
+        self.shared.destination.published_version(job).map(Some)
     }
 
     fn holds_back(&self, pieces: &[String]) -> Result<bool> {
@@ -272,23 +262,11 @@ impl Sink for FileSink {
 
     fn remove_uncommitted(&self) -> Result<()> {
         let Some(own) = self.shared.checkpoints.get() else { return Ok(()) };
-        let has_peers = self.shared.has_peers.load(Ordering::Relaxed);
-        // A process that was paused here may wake up when a later run is already writing to the same folder.
-        let is_earlier = |rest: &str| match rest.split('-').next().and_then(|run| run.parse::<u64>().ok()) {
-            Some(run) if run != own.run => run < own.run,
-            // Another worker may be writing already.
-            _ => !has_peers,
-        };
-        // Parts of the checkpoint that are still hidden are held back, perhaps by another sink or worker in this folder.
-        let resumed = self.shared.resumed_version.load(Ordering::Relaxed);
-        let is_held = |name: &str| version_of(name).is_some_and(|version| version <= resumed);
-        let stale = |name: &str| name.strip_prefix(&own.job_prefix).is_some_and(is_earlier) && !is_held(name);
-        part::remove_hidden(&self.shared.folder, &stale, self.shared.partition_columns.len())
+        self.shared.destination.remove_uncommitted(&own.job, own.run, &self.shared.held.pieces())
     }
 
     fn remove_uncommitted_of(&self, job: &str) -> Result<()> {
-        let prefix = parts_of(job);
-        part::remove_hidden(&self.shared.folder, &|name| name.starts_with(&prefix), self.shared.partition_columns.len())
+        self.shared.destination.remove_uncommitted_of(job)
     }
 
     fn open(&self, init: CoreInit, schema: SchemaRef, mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
@@ -302,6 +280,7 @@ impl Sink for FileSink {
         if let Some((_, commits)) = &self.shared.commit {
             commits.join(usize::from(init.core.0), init.cores);
         }
+        self.shared.destination.open();
         Ok(Box::new(Writer {
             shared: Arc::clone(&self.shared),
             core: usize::from(init.core.0),
@@ -319,6 +298,8 @@ impl Sink for FileSink {
 /// A partition with a part file.
 struct OpenPart {
     part: PartFile,
+    /// Its final name.
+    path: PathBuf,
     /// When the partition is complete, by the clock of its rule.
     due_us: i64,
     /// The number of the write that used it last.
@@ -330,7 +311,7 @@ struct Writer {
     core: usize,
     /// By folder.
     open: BTreeMap<PathBuf, OpenPart>,
-    /// Closed parts that wait for a checkpoint, by their paths below the table's folder.
+    /// The pieces of closed parts, which wait for a checkpoint.
     closed: Vec<String>,
     /// The checkpoint that will publish the current parts.
     version: u64,
@@ -356,7 +337,7 @@ impl Writer {
 
     fn write_part(&mut self, values: &[Option<String>], rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         let shared = Arc::clone(&self.shared);
-        let mut folder = shared.folder.clone();
+        let mut folder = shared.destination.root().to_owned();
         for (name, value) in shared.partition_names.iter().zip(values) {
             let value = value.as_deref().filter(|v| !v.is_empty()).map_or_else(|| shared.default_name.clone(), partition::escape);
             folder.push(format!("{}={value}", partition::escape(name)));
@@ -378,8 +359,9 @@ impl Writer {
                 Some(checkpoints) => format!("part-{}-{core}-{number}-v{}{extension}", checkpoints.name, self.version),
                 None => format!("part-{}-{core}-{number}{extension}", shared.run),
             };
-            let part = PartFile::create(&folder, &name, &shared.format, &shared.data, shared.compression)?;
-            self.open.insert(folder.clone(), OpenPart { part, due_us, used: 0 });
+            let (local_folder, local_name) = shared.destination.local_name(&folder, &name)?;
+            let part = PartFile::create(&local_folder, &local_name, &shared.format, &shared.data, shared.compression)?;
+            self.open.insert(folder.clone(), OpenPart { part, path: folder.join(name), due_us, used: 0 });
         }
         let Some(open) = self.open.get_mut(&folder) else {
             return Err(Diagnostic::internal(format!("partition '{}' is not open", folder.display())));
@@ -392,12 +374,9 @@ impl Writer {
     fn close(&mut self, folder: &PathBuf) -> Result<()> {
         let Some(open) = self.open.remove(folder) else { return Ok(()) };
         if self.shared.checkpoints.get().is_none() {
-            return open.part.finish(&self.shared.folder);
+            return self.shared.destination.publish(open.part, &open.path);
         }
-        let path = open.part.close(&self.shared.folder)?;
-        let below = path.strip_prefix(&self.shared.folder).ok().and_then(Path::to_str).map(str::to_owned);
-        let name = below.ok_or_else(|| poisoned(&path, &"its name cannot be stored in a checkpoint"))?;
-        self.closed.push(name);
+        self.closed.push(self.shared.destination.prepare(open.part, &open.path)?);
         Ok(())
     }
 
@@ -415,7 +394,7 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let Some((rule, commits)) = &shared.commit else { return Ok(()) };
         self.close_where(|open| open.due_us <= clock_us)?;
-        commits.pass(self.core, clock_us, rule, &shared.folder)
+        commits.pass(self.core, clock_us, &|folder| shared.destination.create_empty(&folder.join(&rule.success_file)))
     }
 
     /// Splits rows by partition and writes each share.
@@ -456,55 +435,6 @@ fn project(rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
 }
 
 impl Shared {
-    /// The newest checkpoint of a job that has a visible file; 0 if none has.
-    fn published_version(&self, job: &str) -> Result<u64> {
-        let (prefix, mut newest) = (parts_of(job), 0);
-        part::visit_files(&self.folder, self.partition_columns.len(), &mut |name, _| {
-            let published = name.strip_prefix(&prefix).and_then(version_of);
-            newest = newest.max(published.unwrap_or(0));
-            Ok(())
-        })?;
-        Ok(newest)
-    }
-
-    /// Refuses to resume from a checkpoint that is older than the job's published files, such as a restored backup.
-    fn check_published(&self, checkpoints: &RunCheckpoints) -> Result<()> {
-        let RunCheckpoints { job, version, .. } = checkpoints;
-        let (prefix, newest) = (parts_of(job), self.published_version(job)?);
-        if newest <= *version {
-            return Ok(());
-        }
-        let message = format!(
-            "folder '{}' has files of checkpoint {newest}, but the job resumes from checkpoint {version}: its checkpoint directory \
-             is an old copy, and rows would be written twice",
-            self.folder.display()
-        );
-        Err(Diagnostic::new(Code::SinkFenced, message).hint(format!(
-            "use the newest checkpoint directory; if it is lost, move the files '{prefix}*-vN*' with N above {version} out of the \
-             folder, and the job writes their rows again"
-        )))
-    }
-
-    /// The job continues, as a reader may have taken the files along with their folder.
-    fn warn_of_missing(&self, files: &[PathBuf]) {
-        let mut names: Vec<String> = files.iter().take(NAMED_FILES_MAX).map(|file| file.display().to_string()).collect();
-        if files.len() > NAMED_FILES_MAX {
-            names.push(format!("and {} more", files.len() - NAMED_FILES_MAX));
-        }
-        let message = format!(
-            "sink `{}`: files of a completed checkpoint are not in folder '{}', so their rows are missing unless a reader has \
-             taken them: {}",
-            self.table,
-            self.folder.display(),
-            names.join(", ")
-        );
-        let hint = "if the job has moved to another node or disk, find each file on the old one as '.NAME.inprogress' and \
-                    rename it to NAME; write to a volume that moves with the job";
-        tracing::warn!(code = %Code::OutputNotKept, hint, "{message}");
-        let warning = Diagnostic::new(Code::OutputNotKept, message).hint(hint);
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(warning);
-    }
-
     fn extension(&self) -> String {
         let format = match self.format.kind {
             FormatKind::Json(_) | FormatKind::DebeziumJson(_) | FormatKind::ChangelogJson(_) => ".json",

@@ -1,0 +1,163 @@
+//! A table's client: listings and requests for whole objects.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::aws::AmazonS3;
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
+use tokio::sync::Semaphore;
+
+use super::failure::{Failure, Kind};
+use super::location::Location;
+use super::options::Config;
+use super::request::{Access, Attempt, Retries};
+use super::store;
+use crate::connect::ConnectorStatus;
+use crate::error::{Code, Diagnostic, Result};
+
+/// How many blocks all readers of a client may request before they need them.
+const BLOCKS_AHEAD_MAX: usize = 32;
+
+/// Its calls block, and take keys from the root of the bucket.
+pub(crate) struct Client {
+    /// The table's path.
+    pub location: Location,
+    pub retries: Retries,
+    pub(super) read_ahead: Arc<Semaphore>,
+    config: Config,
+    store: OnceLock<Result<AmazonS3>>,
+}
+
+/// One version of an object.
+#[derive(Debug)]
+pub(crate) struct Object {
+    pub(super) client: Arc<Client>,
+    pub(super) meta: ObjectMeta,
+}
+
+impl Client {
+    /// Does no I/O and needs no credentials, so that a job can be planned anywhere.
+    pub fn new(location: Location, config: Config, access: Access) -> Arc<Self> {
+        let read_ahead = Arc::new(Semaphore::new(BLOCKS_AHEAD_MAX));
+        Arc::new(Self { location, retries: Retries::new(access), read_ahead, config, store: OnceLock::new() })
+    }
+
+    pub fn status(&self) -> ConnectorStatus {
+        let waits_for = self.retries.reason().map(|reason| format!("{}: {reason}", self.location));
+        ConnectorStatus { waits_for, ..ConnectorStatus::default() }
+    }
+
+    /// Visits the objects whose keys start with `prefix`. A folder marker appears as an empty object, without its last slash.
+    pub fn list(self: &Arc<Self>, prefix: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<(), Failure> {
+        let (action, mut page_token) = (format!("list '{}'", self.location), None);
+        loop {
+            let page = self.send(&action, |store| {
+                let prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
+                let options = PaginatedListOptions { page_token: page_token.clone(), ..PaginatedListOptions::default() };
+                async move { store.list_paginated(prefix.as_deref(), options).await }
+            })?;
+            for meta in page.result.objects {
+                visit(Object { client: self.clone(), meta }).map_err(|error| Failure { kind: Kind::Other, error })?;
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The current version of an object, if it exists.
+    pub fn head(self: &Arc<Self>, key: &str) -> Result<Option<Object>, Failure> {
+        let found = self.send(&format!("read '{}'", self.location), |store| {
+            let path = Path::parse(key);
+            async move { store.head(&path?).await }
+        });
+        match found {
+            Err(failure) if failure.kind == Kind::NoObject => Ok(None),
+            found => Ok(Some(Object { client: self.clone(), meta: found? })),
+        }
+    }
+
+    /// Creates or replaces an object with one request.
+    pub fn put(&self, key: &str, content: &Bytes) -> Result<(), Failure> {
+        self.write(|store| {
+            let (path, content) = (Path::parse(key), content.clone());
+            async move { store.put(&path?, content.into()).await.map(drop) }
+        })
+    }
+
+    /// Tries once to remove objects that do no harm if they stay.
+    pub fn discard(&self, keys: Vec<String>) {
+        let paths = futures::stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed();
+        if let Ok(attempt) = self.start(|store| async move { store.delete_stream(paths).try_collect::<Vec<_>>().await }) {
+            attempt.finish_cleanup();
+        }
+    }
+
+    /// Its errors don't name the key, whose partition values are row data.
+    pub(super) fn write<T: Send + 'static, F>(&self, request: impl Fn(AmazonS3) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        self.send(&format!("write to '{}'", self.location), request)
+    }
+
+    fn send<T: Send + 'static, F>(&self, action: &str, request: impl Fn(AmazonS3) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        self.retries.run(action, || self.start(&request))
+    }
+
+    pub(super) fn start<T: Send + 'static, F>(&self, request: impl FnOnce(AmazonS3) -> F) -> Result<Attempt<T>>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        Attempt::start(request(self.store.get_or_init(|| self.connect()).clone()?))
+    }
+
+    fn connect(&self) -> Result<AmazonS3> {
+        let environment = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        store::builder(&self.location.bucket, &self.config, &environment.collect::<Vec<_>>())?.build().map_err(|error| {
+            Diagnostic::new(Code::InvalidOption, error.to_string()).hint("check the AWS_* environment variables")
+        })
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Client({})", self.location)
+    }
+}
+
+impl Object {
+    pub fn key(&self) -> &str {
+        self.meta.location.as_ref()
+    }
+
+    pub fn url(&self) -> String {
+        self.client.location.url_of(self.key())
+    }
+
+    pub fn size(&self) -> u64 {
+        self.meta.size
+    }
+
+    /// µs since 1970.
+    pub fn modified_us(&self) -> i64 {
+        self.meta.last_modified.timestamp_micros()
+    }
+
+    pub fn etag(&self) -> Option<&str> {
+        etag_of(&self.meta)
+    }
+}
+
+/// Some services quote it in headers but not in listings.
+pub(super) fn etag_of(meta: &ObjectMeta) -> Option<&str> {
+    meta.e_tag.as_deref().map(|etag| etag.trim_matches('"')).filter(|etag| !etag.is_empty())
+}

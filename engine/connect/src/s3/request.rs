@@ -1,0 +1,182 @@
+//! Runs requests for blocking callers, retries them, and says what they wait for.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ThreadId};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::AbortHandle;
+
+use super::failure::{Failure, Kind, classify};
+use crate::connect::JobRun;
+use crate::error::{Code, Diagnostic, Result};
+
+/// How long a request is retried outside of a running job: at startup, in a batch query, for a lookup table.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+/// The pause before the first retry; it doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// A request without a response counts as a wait after this long.
+const SLOW_AFTER: Duration = Duration::from_secs(10);
+/// How often a waiting thread checks whether the job ends.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RUNTIME_THREADS: usize = 2;
+
+static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_multi_thread().worker_threads(RUNTIME_THREADS).thread_name("s3").on_thread_start(unpin).enable_all().build()
+});
+
+/// A thread inherits its parent's CPUs, and the first request may come from a pinned core. On failure it only runs slower.
+fn unpin() {
+    use rustix::thread::{sched_getaffinity, sched_setaffinity};
+    let _best_effort = sched_getaffinity(Some(rustix::process::getpid())).and_then(|cpus| sched_setaffinity(None, &cpus));
+}
+
+/// Whether a client belongs to a source or to a sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// One attempt in flight. Dropping it cancels it.
+pub(super) struct Attempt<T> {
+    response: Receiver<object_store::Result<T>>,
+    task: AbortHandle,
+}
+
+impl<T: Send + 'static> Attempt<T> {
+    pub fn start(request: impl Future<Output = object_store::Result<T>> + Send + 'static) -> Result<Self> {
+        let runtime = RUNTIME.as_ref().map_err(|error| Diagnostic::internal(format!("cannot start the S3 client: {error}")))?;
+        let (sender, response) = sync_channel(1);
+        Ok(Self { response, task: runtime.spawn(async move { drop(sender.send(request.await)) }).abort_handle() })
+    }
+
+    /// Waits briefly for a clean-up, whose failure does no harm.
+    pub fn finish_cleanup(self) {
+        if let Ok(Err(error)) = self.response.recv_timeout(PAUSE_MAX) {
+            tracing::debug!("cannot clean up on S3: {}", classify(&error).1);
+        }
+    }
+}
+
+impl<T> Drop for Attempt<T> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The retries of one client.
+#[derive(Debug)]
+pub(crate) struct Retries {
+    access: Access,
+    run: Mutex<Option<JobRun>>,
+    is_unlimited: AtomicBool,
+    /// Why each blocked thread waits.
+    waits: Mutex<HashMap<ThreadId, String>>,
+}
+
+impl Retries {
+    pub(super) fn new(access: Access) -> Self {
+        Self { access, run: Mutex::default(), is_unlimited: AtomicBool::new(false), waits: Mutex::default() }
+    }
+
+    /// From now on, waits end with this run.
+    pub fn begin(&self, run: &JobRun) {
+        *lock(&self.run) = Some(run.clone());
+        self.is_unlimited.store(false, Ordering::Relaxed);
+    }
+
+    /// Retries for as long as the run lasts, if there is one. Call it once the job can be stopped.
+    pub fn wait_out_outages(&self) {
+        if !self.is_unlimited.load(Ordering::Relaxed) {
+            self.is_unlimited.store(lock(&self.run).is_some(), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether waits are given up because the job stops. A sink still has to write what was read.
+    pub fn is_stopped(&self) -> bool {
+        self.access == Access::Read && lock(&self.run).as_ref().is_some_and(JobRun::is_stopped)
+    }
+
+    pub(super) fn reason(&self) -> Option<String> {
+        lock(&self.waits).values().min().cloned()
+    }
+
+    /// Waits for attempts from `start` until one succeeds or fails for good. `action` completes "cannot …".
+    pub(super) fn run<T>(&self, action: &str, start: impl FnMut() -> Result<Attempt<T>>) -> Result<T, Failure> {
+        let result = self.retry(action, start);
+        lock(&self.waits).remove(&thread::current().id());
+        result
+    }
+
+    fn retry<T>(&self, action: &str, mut start: impl FnMut() -> Result<Attempt<T>>) -> Result<T, Failure> {
+        let (mut first_failure, mut pause) = (None, PAUSE);
+        loop {
+            let attempt = start().map_err(|error| {
+                let message = format!("cannot {action}: {}", error.message);
+                Failure { kind: Kind::Other, error: Diagnostic { message, ..error } }
+            })?;
+            let (kind, reason) = match self.response(&attempt) {
+                Ok(value) => return Ok(value),
+                Err(failure) => failure,
+            };
+            // A single failure is routine.
+            if first_failure.is_some() {
+                self.report(&reason);
+            }
+            let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME_MAX;
+            if kind != Kind::Transient || !(has_time || self.is_unlimited.load(Ordering::Relaxed)) || !self.sleep(pause) {
+                let code = if self.access == Access::Read { Code::SourceUnavailable } else { Code::SinkUnavailable };
+                return Err(Failure::new(kind, code, action, &reason));
+            }
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    fn response<T>(&self, attempt: &Attempt<T>) -> Result<T, (Kind, String)> {
+        const SILENT: &str = "the service has not responded";
+        let began = Instant::now();
+        while !self.is_aborted() {
+            match attempt.response.recv_timeout(POLL_INTERVAL) {
+                Ok(response) => return response.map_err(|error| classify(&error)),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err((Kind::Denied, "an AWS_* variable or a token file has invalid characters".to_owned()));
+                }
+                Err(RecvTimeoutError::Timeout) if began.elapsed() < SLOW_AFTER => {}
+                Err(RecvTimeoutError::Timeout) if self.is_stopped() => break,
+                Err(RecvTimeoutError::Timeout) => self.report(SILENT),
+            }
+        }
+        Err((Kind::Transient, SILENT.to_owned()))
+    }
+
+    /// Sleeps for a random half or more of `time`, so that throttled clients spread out. `false`: the job ends.
+    fn sleep(&self, time: Duration) -> bool {
+        let end = Instant::now() + time * (50 + (RandomState::new().hash_one(0) % 50) as u32) / 100;
+        while !self.is_aborted() && !self.is_stopped() {
+            if Instant::now() >= end {
+                return true;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        false
+    }
+
+    fn is_aborted(&self) -> bool {
+        lock(&self.run).as_ref().is_some_and(JobRun::is_aborted)
+    }
+
+    fn report(&self, reason: &str) {
+        lock(&self.waits).insert(thread::current().id(), reason.to_owned());
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

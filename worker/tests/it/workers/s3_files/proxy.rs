@@ -1,0 +1,61 @@
+//! An HTTP proxy in front of the test's S3 server, which fails chosen requests.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Fault {
+    /// The server doesn't get the request.
+    Throttle,
+    /// The server handles the request, but only half of its response arrives.
+    Cut,
+}
+
+/// It listens until the tests end.
+pub struct Proxy {
+    address: SocketAddr,
+    faults: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    /// `fault` gets each request's line and headers.
+    pub fn start(endpoint: &str, fault: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) -> Self {
+        let server: SocketAddr = endpoint.trim_start_matches("http://").parse().unwrap();
+        let (listener, faults) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<AtomicUsize>::default());
+        let proxy = Self { address: listener.local_addr().unwrap(), faults: faults.clone() };
+        let counted = Arc::new(move |head: &str| fault(head).inspect(|_| _ = faults.fetch_add(1, SeqCst)));
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let fault = counted.clone();
+                std::thread::spawn(move || forward(&client, server, &*fault));
+            }
+        });
+        proxy
+    }
+
+    pub fn endpoint(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    pub fn faults(&self) -> usize {
+        self.faults.load(SeqCst)
+    }
+}
+
+/// Handles one request.
+fn forward(mut client: &TcpStream, server: SocketAddr, fault: &dyn Fn(&str) -> Option<Fault>) -> io::Result<()> {
+    let (mut request, mut head) = (BufReader::new(client), String::new());
+    while request.read_line(&mut head)? > "\r\n".len() {}
+    let mut body = vec![0; head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0)];
+    request.read_exact(&mut body)?;
+    let fault = fault(&head);
+    if fault == Some(Fault::Throttle) {
+        return client.write_all(b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    }
+    let (mut server, mut response) = (TcpStream::connect(server)?, Vec::new());
+    server.write_all(&[head.trim_end().as_bytes(), b"\r\nconnection: close\r\n\r\n", &body].concat())?;
+    server.read_to_end(&mut response)?;
+    client.write_all(&response[..response.len() / if fault.is_some() { 2 } else { 1 }])
+}
