@@ -12,6 +12,8 @@ const REASONS_MAX: usize = 8;
 const FEATURES: &[fn(Connectors) -> Connectors] = &[
     #[cfg(feature = "kafka")]
     tiderace_kafka::register,
+    #[cfg(feature = "kafka")]
+    tiderace_hybrid::register,
     #[cfg(feature = "postgres")]
     tiderace_postgres::register,
     #[cfg(feature = "redis")]
@@ -43,17 +45,19 @@ pub(crate) struct Waits(BTreeMap<String, BTreeSet<String>>);
 
 impl Waits {
     pub fn changes(&mut self, now: &[ConnectorReport]) -> Vec<String> {
-        let change = |(kind, name, status): &ConnectorReport| {
+        let (mut lines, mut waiting) = (Vec::new(), BTreeSet::new());
+        for (kind, name, status) in now {
+            let Some(what) = &status.waits_for else { continue };
             let who = format!("{} `{name}`", kind_name(*kind));
-            match &status.waits_for {
-                Some(what) => {
-                    let reasons = self.0.entry(who.clone()).or_default();
-                    (reasons.len() < REASONS_MAX && reasons.insert(gist(what))).then(|| format!("{who} is waiting for {what}"))
-                }
-                None => self.0.remove(&who).map(|_| format!("{who} has resumed")),
+            let reasons = self.0.entry(who.clone()).or_default();
+            if reasons.len() < REASONS_MAX && reasons.insert(gist(what)) {
+                lines.push(format!("{who} is waiting for {what}"));
             }
-        };
-        now.iter().filter_map(change).collect()
+            waiting.insert(who);
+        }
+        // A connector with nothing to report is not in the list.
+        lines.extend(self.0.extract_if(.., |who, _| !waiting.contains(who)).map(|(who, _)| format!("{who} has resumed")));
+        lines
     }
 }
 

@@ -16,8 +16,9 @@ use super::layout::printable;
 
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
-const TARGETS: [(&str, Level); 7] = [
+const TARGETS: [(&str, Level); 8] = [
     ("tiderace_connect", Level::WARN),
+    ("tiderace_hybrid", Level::INFO),
     ("tiderace_kafka", Level::INFO),
     ("tiderace_postgres", Level::INFO),
     ("tiderace_redis", Level::INFO),

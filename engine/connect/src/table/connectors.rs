@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use crate::connect::composite::PlanComposite;
 use crate::connect::{ConnectorSpec, Options, connectors};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
@@ -23,13 +24,22 @@ pub struct Connector {
     upserts: fn(&Options) -> bool,
     takes_records: bool,
     marks_unchanged: bool,
+    composite: Option<PlanComposite>,
 }
 
 impl Connector {
     /// A connector whose options all belong to the job's definition, and whose sources emit complete changes.
     #[must_use]
     pub fn new(spec: &'static ConnectorSpec) -> Self {
-        Self { spec, of_running: &[], of_results: &[], upserts: |_| false, takes_records: false, marks_unchanged: false }
+        Self {
+            spec,
+            of_running: &[],
+            of_results: &[],
+            upserts: |_| false,
+            takes_records: false,
+            marks_unchanged: false,
+            composite: None,
+        }
     }
 
     /// Declares options that don't affect results (an address, a password): a job resumes from its checkpoint when they change.
@@ -68,6 +78,20 @@ impl Connector {
     #[must_use]
     pub fn with_records(self) -> Self {
         Self { takes_records: true, ..self }
+    }
+
+    /// Its tables are composed of nested sources, and jobs plan them with `plan` instead of [`ConnectorSpec::source`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn composite(self, plan: PlanComposite) -> Self {
+        Self { composite: Some(plan), ..self }
+    }
+
+    /// See [`Self::composite`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn composite_planner(&self) -> Option<PlanComposite> {
+        self.composite
     }
 
     /// Its name, options and constructors.

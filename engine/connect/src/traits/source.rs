@@ -11,6 +11,7 @@ use datafusion::common::ScalarValue;
 use serde_json::Value;
 
 use crate::batch::Weights;
+use crate::connect::composite::Continuation;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, Slot, lookup};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, SplitId};
@@ -105,6 +106,11 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     }
     /// The source as its own type, so that sources of one connector can find each other in [`Self::link`].
     fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
+    /// The source as the live part of a `hybrid` table, if it can be one.
+    #[doc(hidden)]
+    fn as_continuation(&self) -> Option<&dyn Continuation> {
         None
     }
     /// Called once on each source of a planned job, in order, with all its sources and the names of its sink tables. Returns
@@ -202,6 +208,8 @@ pub trait SourceReader: Send {
     /// Holds these splits, in ascending order, because they are too far ahead of others in event time; replaces the previous list. A reader
     /// that can't choose among its splits ignores it: it isn't polled while all of them are held.
     fn hold(&mut self, _splits: &[SplitId]) {}
+    /// Asks a bounded reader, before its first poll, to read the splits of the lowest rank first. It may ignore that.
+    fn read_in_order(&mut self, _rank: &dyn Fn(SplitId) -> i64) {}
     /// Called before the first poll if the table has no watermark, so that the reader can skip work that only protects one.
     fn ignore_event_time(&mut self) {}
     /// Called before the first poll if the table has a watermark, with its idle timeout. `true`: the reader applies the timeout

@@ -7,6 +7,7 @@ use datafusion::logical_expr::Expr;
 
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::ConnectorSpec;
+use crate::connect::composite::nested_sources;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::ast::CreateTable;
@@ -17,7 +18,8 @@ use crate::parse::tokens::span_of;
 pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &ConnectorSpec) -> Result<()> {
     for column in &def.columns {
         let ColumnSource::Metadata { key, .. } = &column.source else { continue };
-        let keys: Vec<&str> = connector.metadata.iter().map(|(key, _)| *key).collect();
+        let nested = nested_sources(&def.options).into_iter().filter_map(|(_, nested)| Some(nested?.spec().metadata));
+        let keys: Vec<&str> = connector.metadata.iter().chain(nested.flatten()).map(|(key, _)| *key).collect();
         if keys.contains(&key.as_str()) {
             continue;
         }

@@ -7,6 +7,7 @@ use super::compare::{Comparison, Decision, SECOND_JOB};
 use super::descriptor::{CONNECTOR, Class, TIME, WATERMARK};
 use super::outline::Entry;
 use crate::catalog::ColumnSource;
+use crate::connect::composite::{SOURCE_IDENTIFIERS, nested_option};
 use crate::job::JobPlan;
 use crate::settings::roles::matches_pattern;
 
@@ -74,10 +75,17 @@ pub(super) fn declares(job: &JobPlan, table: &str, column: &str) -> bool {
 /// The physical columns of a table whose format knows its fields by position.
 pub(super) fn positional_columns<'j>(job: &'j JobPlan, table: &str) -> Option<Vec<&'j str>> {
     let options = job.table_options.get(table)?;
-    ["format", "value.format"].iter().find(|key| options.get(**key).is_some_and(|format| format.eq_ignore_ascii_case("csv")))?;
+    options.iter().find(|(key, format)| {
+        let key = nested_option(key, |key| options.get(key).cloned()).map_or(key.as_str(), |(_, key)| key);
+        matches!(key, "format" | "value.format") && format.eq_ignore_ascii_case("csv")
+    })?;
     let table = job.tables.iter().find(|one| one.name == table)?;
-    let physical =
-        table.schema.fields().iter().zip(&table.sources).filter(|(_, source)| matches!(source, ColumnSource::Physical));
+    let physical = table.schema.fields().iter().zip(&table.sources).filter(|(_, source)| match source {
+        ColumnSource::Physical => true,
+        // A history may store the metadata of its topic.
+        ColumnSource::Metadata { .. } => options.contains_key(SOURCE_IDENTIFIERS),
+        ColumnSource::Computed(_) => false,
+    });
     Some(physical.map(|(field, _)| field.name().as_str()).collect())
 }
 

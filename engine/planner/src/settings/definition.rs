@@ -154,12 +154,13 @@ impl<'a> JobText<'a> {
         let start = tokens.windows(2).position(|pair| is_word(&pair[0], "WITH") && pair[1] == Token::LParen)? + 2;
         let end = start + tokens[start..].iter().position(|token| *token == Token::RParen)?;
         let options = tokens[start..end].split(|token| *token == Token::Comma);
-        let connector = options.clone().find_map(|option| unquoted(option).strip_prefix("connector=").map(str::to_owned))?;
+        let texts: Vec<String> = options.clone().map(unquoted).collect();
+        let get = |key: &str| texts.iter().find_map(|text| text.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned);
+        get("connector")?;
         let mut kept = Vec::new();
-        for option in options {
-            let text = unquoted(option);
-            match text.split_once('=').map_or(Role::State, |(key, _)| Role::of_option(context.connectors, &connector, key)) {
-                Role::Runtime => self.omitted += &text,
+        for (option, text) in options.zip(&texts) {
+            match text.split_once('=').map_or(Role::State, |(key, _)| Role::of_option(context.connectors, key, get)) {
+                Role::Runtime => self.omitted += text,
                 role => kept.push(self.add_clause(option, role)),
             }
         }

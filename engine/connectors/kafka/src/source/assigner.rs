@@ -17,9 +17,11 @@ use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
 use super::probe::Probe;
 use super::scan::{Bound, Scan, Topics};
 use super::shared::{SharedState, Split, no_leader};
+use super::standby::{self, Extent, Stage, Standby};
 use super::surveyor::Surveyor;
 use crate::client::{Client, Offsets, REQUEST, TOPIC_TIMEOUT, at_start, unknown_topic};
 use crate::connect::JobRun;
+use crate::connect::composite::SwitchPoint;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
 use crate::login::Login;
@@ -68,16 +70,22 @@ fn is_local(run: &JobRun, number: u64) -> bool {
     run.workers() == 1 || run.local_cores().contains(&offset::core_of(number, run.cores))
 }
 
+/// The start of each partition, given the next offsets of those that a history has.
+fn after_history(next: &BTreeMap<i32, i64>, listing: &Listing) -> Resolved {
+    let offsets = listing.partitions.iter().map(|key| (key.clone(), next.get(&key.1).copied().unwrap_or(0)));
+    Resolved { offsets: offsets.collect(), foreign: BTreeSet::new() }
+}
+
 fn connect(group: &Group, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
     Client::new(login, run, feed::config(login, run), &group.name)
 }
 
 impl Assigner {
     /// Assigns the existing partitions and starts the thread.
-    pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<SharedState>> {
-        let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
+    pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun, standby: Option<Standby>) -> Result<Arc<SharedState>> {
+        let shared = Arc::new(SharedState::new(scan, &login, run, standby));
+        let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && shared.stage() != Stage::Waiting);
         let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| offset::all(&checkpoints.positions))?;
-        let shared = Arc::new(SharedState::new(scan, &login, run));
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
@@ -150,7 +158,10 @@ impl Assigner {
     }
 
     fn refresh(&mut self, refresh: Refresh) -> Result<()> {
+        // Read before the listing, which must be no older than the history.
+        let (stage, point) = (self.shared.stage(), self.switch_point());
         let assigns_new = match refresh {
+            _ if stage != Stage::Reading => stage == Stage::Switching,
             Refresh::FirstStart => true,
             Refresh::Restore => self.scan.end.is_none(),
             Refresh::Discovery | Refresh::Check => self.scan.discovery.is_some(),
@@ -161,6 +172,9 @@ impl Assigner {
             && let Some(name) = names.iter().find(|name| !listing.topics.contains_key(*name))
         {
             return Err(unknown_topic(name, &self.login));
+        }
+        if let Some(point) = point.filter(|_| stage != Stage::Reading) {
+            self.check_switch(&point, &listing, stage)?;
         }
         // A partition without a leader has no offsets to start from. Discovery picks it up later, but from its beginning.
         let can_wait = self.scan.discovery.is_some() && (refresh != Refresh::FirstStart || self.scan.start == Bound::Earliest);
@@ -196,6 +210,34 @@ impl Assigner {
                 assignment.topics = listing.topics.into_keys().collect();
             });
         }
+        self.shared.standby.iter().filter(|_| stage == Stage::Switching).for_each(Standby::mark_assigned);
+        Ok(())
+    }
+
+    fn switch_point(&self) -> Option<Arc<SwitchPoint>> {
+        self.shared.standby.as_ref()?.point()
+    }
+
+    /// Checks that the partitions which aren't assigned yet have all records after the history.
+    fn check_switch(&self, point: &SwitchPoint, listing: &Listing, stage: Stage) -> Result<()> {
+        let known: HashSet<_> = self.splits.iter().map(|split| split.start.key()).collect();
+        if let Some((topic, partition)) = listing.leaderless.iter().find(|key| !known.contains(*key)) {
+            return Err(no_leader(topic, *partition));
+        }
+        if known.is_empty() {
+            standby::check_topics(&self.scan, point, &listing.topics)?;
+        }
+        let needed = match point {
+            SwitchPoint::Offsets(next) => after_history(next, listing),
+            SwitchPoint::Time(us) => self.offsets(&Bound::Time(us.div_euclid(1000).max(0)), listing)?,
+        };
+        let mut has_unlisted = false;
+        for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
+            let extent = Extent { key, low: listing.lows[key], high: listing.highs[key], needed: needed.offsets[key] };
+            has_unlisted |= extent.is_unlisted(point);
+            extent.check(&self.scan, point, stage)?;
+        }
+        self.shared.standby.iter().for_each(|standby| standby.mark_checked(has_unlisted));
         Ok(())
     }
 
@@ -313,7 +355,11 @@ impl Assigner {
     fn new_splits(&self, listing: &Listing, refresh: Refresh) -> Result<Vec<Arc<Split>>> {
         let known: HashSet<_> = self.splits.iter().map(|split| split.start.key()).collect();
         let start = if refresh == Refresh::FirstStart { &self.scan.start } else { &Bound::Earliest };
-        let starts = self.offsets(start, listing)?;
+        let starts = match (self.switch_point().as_deref(), &self.scan.start) {
+            (Some(SwitchPoint::Offsets(next)), _) => after_history(next, listing),
+            (Some(SwitchPoint::Time(_)), given @ Bound::Time(_)) => self.offsets(given, listing)?,
+            _ => self.offsets(start, listing)?,
+        };
         let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
         let group = &self.shared.group;
         let published = if refresh == Refresh::FirstStart { group.published_earlier()? } else { BTreeMap::new() };
@@ -374,6 +420,7 @@ impl Assigner {
         }
         match (refresh, self.scan.kind, splits.len()) {
             (Refresh::FirstStart, ..) | (.., 0) => {}
+            _ if self.shared.stage() == Stage::Switching => {}
             (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "reading new partitions"),
             (_, Kind::Upsert, partitions) => {
                 tracing::warn!(

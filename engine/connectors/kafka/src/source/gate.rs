@@ -51,7 +51,7 @@ impl Gate {
     /// Requests surveys; returns whether the ticket covers all records fetched so far, which an older one doesn't.
     pub fn request(&mut self) -> bool {
         let earlier = self.own.surveys.latest();
-        let of_others = self.others.iter().map(|table| if table.surveys.may_be_idle() { table.surveys.request() } else { 0 });
+        let of_others = self.others.iter().map(|table| if table.may_be_idle() { table.surveys.request() } else { 0 });
         let sequences = Vec::from_iter([self.own.surveys.request()].into_iter().chain(of_others));
         let covers = self.ticket.as_ref().is_none_or(|ticket| ticket.sequences == sequences);
         if covers {

@@ -17,6 +17,7 @@ mod reader;
 mod rows;
 mod scan;
 mod shared;
+mod standby;
 mod survey;
 mod surveyor;
 mod wakeup;
@@ -26,9 +27,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use arrow::datatypes::SchemaRef;
+use tiderace_base::ids::SplitId;
 
+use crate::connect::composite::{Continuation, SwitchPoint};
 use crate::connect::{
-    ConnectorStatus, CoreInit, JobRun, Position, Ring, RunCheckpoints, Source, SourceReader, SourceRef, TableSpec,
+    ConnectorStatus, CoreInit, JobRun, Options, Position, Ring, RunCheckpoints, Source, SourceReader, SourceRef, TableSpec,
 };
 use crate::error::{Diagnostic, Result};
 use crate::layout::Layout;
@@ -40,6 +43,7 @@ use reader::Reader;
 use rows::RowPlan;
 use scan::Scan;
 use shared::SharedState;
+use standby::Standby;
 
 /// The shared state of a table's latest run.
 type LatestRun = Arc<Mutex<Option<Arc<SharedState>>>>;
@@ -77,6 +81,41 @@ impl fmt::Debug for KafkaSource {
 impl KafkaSource {
     fn shared(&self) -> Result<Arc<SharedState>> {
         lock(&self.shared).clone().ok_or_else(|| internal("a Kafka source is used outside of a job"))
+    }
+
+    fn start(&self, run: &JobRun, standby: Option<Standby>) -> Result<()> {
+        let shared = Assigner::start(&self.scan, self.properties.login()?, run, standby)?;
+        *lock(&self.shared) = Some(shared);
+        Ok(())
+    }
+
+    /// Fails if the assigner has.
+    fn with_standby<T>(&self, ask: impl FnOnce(&Standby, &SharedState) -> T) -> Result<T> {
+        let shared = self.shared()?;
+        lock(&shared.assignment).failure.clone().map_or(Ok(()), Err)?;
+        Ok(ask(shared.standby.as_ref().ok_or_else(|| internal("the Kafka source continues no history"))?, &shared))
+    }
+}
+
+impl Continuation for KafkaSource {
+    fn check_options(&self, options: &Options, is_by_offsets: bool) -> Result<()> {
+        standby::check_options(&self.scan, options, is_by_offsets)
+    }
+
+    fn stand_by(&self, run: &JobRun, switched: Option<&SwitchPoint>) -> Result<()> {
+        self.start(run, Some(Standby::new(switched)))
+    }
+
+    fn watch(&self, point: &SwitchPoint) -> Result<Option<bool>> {
+        self.with_standby(|standby, shared| standby.watch(point, || shared.request_discovery()))
+    }
+
+    fn switch(&self) -> Result<bool> {
+        self.with_standby(|standby, shared| standby.release(|| shared.request_discovery()))
+    }
+
+    fn partition_of(&self, split: SplitId) -> Option<i32> {
+        lock(&self.shared().ok()?.assignment).splits.get(split.0 as usize).map(|split| split.start.partition)
     }
 }
 
@@ -119,7 +158,7 @@ impl Source for KafkaSource {
         }
         let checkpoints = RunCheckpoints { version: 1, positions: positions.to_vec(), ..RunCheckpoints::default() };
         let run = JobRun::default().with_checkpoints(checkpoints);
-        Assigner::start(&self.scan, self.properties.login()?, &run).map(|shared| shared.close())
+        Assigner::start(&self.scan, self.properties.login()?, &run, None).map(|shared| shared.close())
     }
 
     fn marks_unchanged(&self) -> bool {
@@ -131,6 +170,10 @@ impl Source for KafkaSource {
     }
 
     fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn as_continuation(&self) -> Option<&dyn Continuation> {
         Some(self)
     }
 
@@ -150,9 +193,7 @@ impl Source for KafkaSource {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
-        let shared = Assigner::start(&self.scan, self.properties.login()?, run)?;
-        *lock(&self.shared) = Some(shared);
-        Ok(())
+        self.start(run, None)
     }
 
     fn end(&self) {

@@ -446,6 +446,11 @@ impl SourceReader for Reader {
         let awaits_survey = self.unsurveyed_bytes > 0;
         let timeout = if is_full || awaits_survey && self.was_drained { WAIT } else { Duration::ZERO };
         self.polls += 1;
+        if self.polls == 1 && self.gate.is_some() && self.shared.standby.is_some() {
+            // Other tables' records have passed their gates without a survey of this one.
+            self.is_holding_watermark = true;
+            out.push(SourceEvent::SplitOpened(UNSURVEYED));
+        }
         let requests = self.gate.as_mut().map(|gate| gate.wait(timeout)).unwrap_or_default();
         self.sync_assignment()?;
         self.sync_checks();

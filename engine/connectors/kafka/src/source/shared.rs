@@ -8,6 +8,7 @@ use super::compaction::Tombstones;
 use super::group::Group;
 use super::offset::PartitionOffset;
 use super::scan::Scan;
+use super::standby::{Stage, Standby};
 use super::survey::Surveys;
 use crate::client::Client;
 use crate::connect::{ConnectorStatus, JobRun};
@@ -100,6 +101,8 @@ pub struct SharedState {
     pub tombstones: AtomicU64,
     pub surveys: Surveys,
     pub group: Group,
+    /// Set if the table continues a history.
+    pub standby: Option<Standby>,
     /// A survey has found records in a partition that isn't assigned.
     pub wants_discovery: AtomicBool,
     pub is_closed: AtomicBool,
@@ -110,7 +113,7 @@ pub struct SharedState {
 }
 
 impl SharedState {
-    pub fn new(scan: &Arc<Scan>, login: &Arc<Login>, run: &JobRun) -> Self {
+    pub fn new(scan: &Arc<Scan>, login: &Arc<Login>, run: &JobRun, standby: Option<Standby>) -> Self {
         let cores = run.cores.max(1);
         let surveys = Surveys::new(cores, if run.workers() > 1 { run.local_cores() } else { 0..cores });
         if !scan.reads_new_records() {
@@ -130,12 +133,22 @@ impl SharedState {
             tombstones: 0.into(),
             surveys,
             group: Group::new(scan, run),
+            standby,
             wants_discovery: false.into(),
             is_closed: false.into(),
             thread: Mutex::default(),
             gone: 0.into(),
             lookup_client: Mutex::default(),
         }
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.standby.as_ref().map_or(Stage::Reading, Standby::stage)
+    }
+
+    /// See [`Surveys::may_be_idle`]. A table holds the watermark while it reads its history.
+    pub fn may_be_idle(&self) -> bool {
+        self.stage() != Stage::Waiting && self.surveys.may_be_idle()
     }
 
     /// A client for lookups. The readers' client would answer only after its pending fetch, and hides open transactions.

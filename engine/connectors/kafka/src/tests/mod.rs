@@ -9,6 +9,7 @@ mod fencing;
 mod group;
 mod held;
 mod hints;
+mod hybrid;
 mod login;
 mod offsets;
 mod process;

@@ -1,6 +1,7 @@
 //! Plans sources and sinks.
 
 pub(crate) mod changelog;
+mod composite;
 pub(crate) mod declared_length;
 mod key_origins;
 pub(crate) mod keyed_sink;

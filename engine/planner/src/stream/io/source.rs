@@ -10,12 +10,12 @@ use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::upserts;
+use super::{composite, upserts};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::{LogicalStep, compile, physical};
 use crate::connect::filesystem::FILE_RECORD;
-use crate::connect::{ConnectorSpec, TableSpec, UNCHANGED, UPSERT_KEY, memory};
+use crate::connect::{Connector, ConnectorSpec, TableSpec, UNCHANGED, UPSERT_KEY, memory};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{self, clock, references, unqualified};
@@ -154,7 +154,14 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
                 table.schema = Arc::new(Schema::new([&source_schema.fields()[..], std::slice::from_ref(&marks)].concat()));
                 places.push((marks, UNCHANGED));
             }
-            make(&table).map(|source| match builder.wrap_source {
+            let source = match table.options.connectors().connector(spec.name).and_then(Connector::composite_planner) {
+                Some(compose) => {
+                    let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
+                    compose(&table, &composite::declaration(planned, &table.schema, watermark).map_err(|e| diagnose(&e, span))?)
+                }
+                None => make(&table),
+            };
+            source.map(|source| match builder.wrap_source {
                 Some(wrap) => wrap(name, source),
                 None => source,
             })

@@ -171,6 +171,12 @@ impl IoReader {
                         // Rows have arrived since, so the idle report is stale.
                         reports.times.retain(|(_, time)| *time != EventTime::Idle);
                     }
+                    for event in &handed.events {
+                        // Reports apply after all events, and one of an earlier poll would open the split again.
+                        if let SourceEvent::SplitFinished(finished) = event {
+                            reports.times.retain(|(split, _)| split != finished);
+                        }
+                    }
                     self.time_reports += handed.reports.times.len() as u64;
                     reports.times.extend(handed.reports.times);
                     reports.keys.extend(handed.reports.keys);

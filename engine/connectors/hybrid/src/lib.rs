@@ -1,0 +1,41 @@
+//! Backfill: the `hybrid` source reads a bounded history, then the topic that continues it.
+//!
+//! ```text
+//! each core:  index its splits ─▶ check the topic ─▶ read its splits ─▶ read its partitions
+//!                              ▲                  ▲                  ▲
+//!                              └── waits for all cores of all workers ┘
+//! ```
+//! Pass `tiderace_hybrid::register(tiderace_kafka::register(Connectors::default()))` to `PipelineBuilder::connectors`. The design
+//! is in `docs/design/backfill.md`. Tests through SQL are in `tiderace-kafka`, where they share a broker.
+
+mod backfill;
+mod barriers;
+mod columns;
+mod index;
+mod nested;
+mod options;
+mod plan;
+mod position;
+mod progress;
+mod reader;
+mod run;
+mod source;
+mod summary;
+mod switch;
+mod unread;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tiderace_base::error;
+use tiderace_connect::connect::{self, Connector, Connectors};
+
+/// Adds `hybrid`.
+#[must_use]
+pub fn register(connectors: Connectors) -> Connectors {
+    connectors.with_connector(Connector::new(&options::HYBRID).composite(plan::plan).of_running(&[options::ON_GAP]))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic ends the job, and the remaining threads only clean up.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,199 @@
+//! The source: passes each call on to the nested source of the current phase.
+
+use std::any::Any;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+
+use crate::barriers::{Barriers, Report};
+use crate::connect::{ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, SourceReader};
+use crate::error::{Code, Diagnostic, Result};
+use crate::lock;
+use crate::nested::Nested;
+use crate::position::{Phase, unpack};
+use crate::progress::Progress;
+use crate::reader::Reader;
+use crate::run::{Run, Table};
+use crate::switch::Rule;
+
+pub struct HybridSource {
+    table: Arc<Table>,
+    run: Mutex<Option<Arc<Run>>>,
+}
+
+impl fmt::Debug for HybridSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HybridSource").field("table", &self.table).finish_non_exhaustive()
+    }
+}
+
+impl HybridSource {
+    pub fn new(table: Table) -> Self {
+        Self { table: Arc::new(table), run: Mutex::default() }
+    }
+
+    fn run(&self) -> Result<Arc<Run>> {
+        lock(&self.run).clone().ok_or_else(|| Diagnostic::internal("a hybrid source is used outside of a job"))
+    }
+
+    fn nested_of(&self, phase: &Phase) -> &Nested {
+        if phase.is_live() { &self.table.live } else { &self.table.history }
+    }
+}
+
+fn with_positions(run: &JobRun, positions: Vec<Position>) -> JobRun {
+    let mut run = run.clone();
+    if let Some(checkpoints) = &mut run.checkpoints {
+        checkpoints.positions = positions;
+    }
+    run
+}
+
+impl Source for HybridSource {
+    fn schema(&self) -> SchemaRef {
+        self.table.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.table.live.source.is_bounded()
+    }
+
+    fn is_append_only(&self) -> bool {
+        true
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let Table { history, live, switch, .. } = &*self.table;
+        let rule = match switch.rule {
+            Rule::Offsets(_) => "offsets",
+            Rule::Time(_) => "event time",
+        };
+        let own = format!("{}, then {}, switching by {rule}", history.connector, live.connector);
+        [vec![own], history.source.notes(), live.source.notes()].concat()
+    }
+
+    fn is_resumable(&self) -> bool {
+        self.table.live.source.is_resumable()
+    }
+
+    fn checkpoint_obstacle(&self) -> Option<Diagnostic> {
+        self.table.nested().iter().find_map(|nested| nested.source.checkpoint_obstacle())
+    }
+
+    fn redistribute(&self, positions: &[Position], cores: usize, workers: usize) -> Result<Vec<Position>> {
+        let (phase, positions) = unpack(positions)?;
+        let nested = self.nested_of(&phase);
+        let mut dealt = nested.qualified(nested.source.redistribute(&positions, cores, workers))?;
+        dealt.iter_mut().for_each(|position| position.extend([phase.entry()]));
+        Ok(dealt)
+    }
+
+    fn check_positions(&self, positions: &[Position], is_new_job: bool) -> Result<()> {
+        let (phase, positions) = unpack(positions)?;
+        let nested = self.nested_of(&phase);
+        nested.qualified(nested.source.check_positions(&positions, is_new_job))
+    }
+
+    fn supports_workers(&self) -> bool {
+        self.table.nested().iter().all(|nested| nested.source.supports_workers())
+    }
+
+    fn input_digest(&self) -> Option<u64> {
+        self.nested_of(&self.run().ok()?.restored).source.input_digest()
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        self.table.live.source.as_any()
+    }
+
+    fn link(&self, sources: &[&dyn Source], sinks: &[&str]) -> Vec<Diagnostic> {
+        self.table.live.source.link(sources, sinks)
+    }
+
+    /// A message ends with the index of its nested source, or with the next number if it is for the barriers.
+    fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
+        let Ok(run) = self.run() else { return Vec::new() };
+        let of_nested = self.table.nested().map(|nested| nested.source.take_peer_messages());
+        let mut all = Vec::new();
+        for (mut messages, tag) in of_nested.into_iter().chain([run.barriers.take_messages()]).zip(0..) {
+            messages.iter_mut().for_each(|(_, message)| message.push(tag));
+            all.append(&mut messages);
+        }
+        all
+    }
+
+    fn receive_peer_message(&self, from: usize, message: &[u8]) -> Result<()> {
+        let empty = || Diagnostic::new(Code::BadFrame, "a message of a hybrid source is empty");
+        let (tag, message) = message.split_last().ok_or_else(empty)?;
+        match self.table.nested().get(usize::from(*tag)) {
+            Some(nested) => nested.source.receive_peer_message(from, message),
+            None => self.run()?.barriers.receive(message),
+        }
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        let table = self.table.clone();
+        let (restored, positions) = unpack(run.checkpoints.as_ref().map_or(&[], |checkpoints| &checkpoints.positions))?;
+        if let Phase::Live(boundary) = &restored {
+            table.ask_live(|live| live.stand_by(&with_positions(run, positions), Some(&boundary.point)))?;
+        } else {
+            let run = with_positions(run, Vec::new());
+            [&table.history, &table.index].iter().try_for_each(|nested| nested.qualified(nested.source.begin(&run)))?;
+            table.ask_live(|live| live.stand_by(&run, None))?;
+        }
+        let barriers = Barriers::new(run);
+        if let Phase::History(boundary) | Phase::Live(boundary) = &restored {
+            barriers.report(Report::Restored { boundary: boundary.clone(), has_switched: restored.is_live() });
+        }
+        let (skips_bad_records, progress) = (run.skips_bad_records(), Progress::default());
+        *lock(&self.run) = Some(Arc::new(Run { table, restored, skips_bad_records, barriers, progress }));
+        Ok(())
+    }
+
+    fn watermark_reached(&self, watermark_us: i64) {
+        self.table.live.source.watermark_reached(watermark_us);
+    }
+
+    fn end(&self) {
+        self.table.nested().iter().for_each(|nested| nested.source.end());
+    }
+
+    fn follows_checkpoints(&self) -> bool {
+        true
+    }
+
+    fn checkpointed(&self, positions: &[Position]) -> Result<()> {
+        let (phase, positions) = unpack(positions)?;
+        if phase.is_live() { self.table.live.source.checkpointed(&positions) } else { Ok(()) }
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        let mut status = self.table.live.source.status();
+        let of_history = || [&self.table.history, &self.table.index].iter().find_map(|nested| nested.source.status().waits_for);
+        status.waits_for = status.waits_for.or_else(of_history);
+        if let Ok(run) = self.run() {
+            run.progress.add_to(&mut status);
+        }
+        status
+    }
+
+    fn assigned_splits(&self) -> Vec<String> {
+        match self.run().ok().and_then(|run| run.progress.describe()) {
+            Some(progress) => vec![progress],
+            None => self.table.live.source.assigned_splits(),
+        }
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(Reader::open(self.run()?, init, None)?))
+    }
+
+    fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(Reader::open(self.run()?, init, Some(position))?))
+    }
+}
