@@ -100,14 +100,18 @@ impl InputBuffer {
     }
 }
 
-/// An array of the first `rows` values of the buffers.
-pub(crate) fn array(
-    data_type: &DataType,
-    rows: usize,
-    values: MutableBuffer,
-    validity: Option<MutableBuffer>,
-) -> Option<ArrayRef> {
-    let nulls = validity.map(|bits| NullBuffer::new(BooleanBuffer::new(bits.into(), 0, rows)));
+/// The first `rows` bits of a bitmap that compiled code has written.
+pub(crate) fn nulls(validity: MutableBuffer, rows: usize) -> NullBuffer {
+    NullBuffer::new(BooleanBuffer::new(validity.into(), 0, rows))
+}
+
+/// The rows in which any of `arrays` is NULL.
+pub(crate) fn any_null<'a>(arrays: impl Iterator<Item = &'a ArrayRef>) -> Option<NullBuffer> {
+    arrays.fold(None, |nulls, array| NullBuffer::union(nulls.as_ref(), array.nulls()))
+}
+
+/// An array of the first `rows` values.
+pub(crate) fn array(data_type: &DataType, rows: usize, values: MutableBuffer, nulls: Option<NullBuffer>) -> Option<ArrayRef> {
     let data = ArrayData::builder(data_type.clone()).len(rows).add_buffer(values.into()).nulls(nulls);
     data.build().ok().map(make_array)
 }

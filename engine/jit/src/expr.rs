@@ -151,7 +151,16 @@ impl Expr {
         }
     }
 
-    fn reads(&self, input: usize) -> bool {
+    /// Whether the value is NULL exactly where one of the inputs that it reads is.
+    pub(crate) fn is_strict(&self) -> bool {
+        match self {
+            Self::Null(_) | Self::Case(..) | Self::Unary(Unary::IsNull, _) => false,
+            Self::Binary(Binary::Distinct | Binary::And | Binary::Or, ..) => false,
+            _ => self.operands().into_iter().all(Self::is_strict),
+        }
+    }
+
+    pub(crate) fn reads(&self, input: usize) -> bool {
         *self == Self::Input(input) || self.operands().into_iter().any(|operand| operand.reads(input))
     }
 

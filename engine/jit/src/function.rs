@@ -23,7 +23,7 @@ pub(crate) type Entry = unsafe extern "C" fn(*const *const u8, usize) -> u8;
 pub(crate) struct Definition<'a> {
     pub inputs: &'a [Layout],
     pub outputs: &'a [(&'a Expr, Layout)],
-    /// Without it, the inputs have no NULLs.
+    /// Without it, a NULL input counts as the value that lies under it.
     pub reads_validity: bool,
     /// Integer inputs that it [expects to be small](Emitter::expect_small).
     pub small_inputs: &'a [usize],

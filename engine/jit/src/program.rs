@@ -13,8 +13,8 @@ use crate::columns::{self, BLOCK_ROWS, InputBuffer, Layout};
 use crate::expr::Expr;
 use crate::function::Definition;
 
-/// After a batch with a large factor, so many go straight to the general code.
-const GENERAL_BATCHES: u32 = 64;
+/// After a loop has declined a batch, so many go straight to the next loop.
+const SKIPPED_BATCHES: u32 = 64;
 
 /// Why there is no program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +30,16 @@ pub enum CompileError {
 pub struct Program {
     inputs: Vec<(DataType, Layout)>,
     outputs: Vec<(DataType, Layout)>,
-    /// For inputs without NULLs, and with them.
-    general: [Code; 2],
-    /// The same if the integer inputs of products are small. Checking a product for overflow takes it out of its vector.
-    for_small_factors: Option<[Code; 2]>,
-    general_batches_left: AtomicU32,
+    /// The inputs of each output, if all outputs are [strict](Expr::is_strict). Their NULLs then follow from the bitmaps alone.
+    strict_inputs: Option<Vec<Vec<usize>>>,
+    /// The fastest first. Later ones assume less about the values.
+    loops: Vec<Loop>,
+}
+
+struct Loop {
+    code: Code,
+    reads_validity: bool,
+    batches_to_skip: AtomicU32,
 }
 
 impl Program {
@@ -44,18 +49,22 @@ impl Program {
         let read: Vec<Layout> = inputs.iter().map(layout).collect::<Result<_, _>>()?;
         let written: Vec<(&Expr, Layout)> =
             outputs.iter().map(|(expr, data_type)| Ok((expr, layout(data_type)?))).collect::<Result<_, _>>()?;
-        let codes = |small_inputs: &[usize]| -> Result<_, CompileError> {
-            let code =
-                |reads_validity| Code::compile(Definition { inputs: &read, outputs: &written, reads_validity, small_inputs });
-            Ok([code(false)?, code(true)?])
-        };
         let is_factor =
             |at: &usize| matches!(read[*at], Layout::Integer(8..)) && outputs.iter().any(|(expr, _)| expr.multiplies(*at));
         let factors = Vec::from_iter((0..read.len()).filter(is_factor));
+        let mut loops = Vec::new();
+        // Checking a product for overflow takes it out of its vector, so there are loops for small factors too.
+        for small_inputs in (!factors.is_empty()).then_some(&factors[..]).into_iter().chain([&[][..]]) {
+            for reads_validity in [false, true] {
+                let code = Code::compile(Definition { inputs: &read, outputs: &written, reads_validity, small_inputs })?;
+                loops.push(Loop { code, reads_validity, batches_to_skip: AtomicU32::new(0) });
+            }
+        }
+        let inputs_of = |expr: &Expr| Vec::from_iter((0..read.len()).filter(|at| expr.reads(*at)));
+        let strict_inputs = outputs.iter().map(|(expr, _)| expr.is_strict().then(|| inputs_of(expr))).collect();
         Ok(Self {
-            general: codes(&[])?,
-            for_small_factors: (!factors.is_empty()).then(|| codes(&factors)).transpose()?,
-            general_batches_left: AtomicU32::new(0),
+            strict_inputs,
+            loops,
             inputs: inputs.iter().cloned().zip(read).collect(),
             outputs: outputs.iter().zip(written).map(|((_, data_type), (_, layout))| (data_type.clone(), layout)).collect(),
         })
@@ -69,26 +78,28 @@ impl Program {
         if inputs.len() != self.inputs.len() || !inputs.iter().zip(&self.inputs).all(is_expected) {
             return None;
         }
-        if let Some(codes) = &self.for_small_factors
-            && self.general_batches_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err()
-        {
-            match self.run_codes(codes, inputs, rows) {
-                None => self.general_batches_left.store(GENERAL_BATCHES, Relaxed),
-                outputs => return outputs,
+        let has_nulls = inputs.iter().any(|array| array.null_count() > 0);
+        let applies = |one: &&Loop| one.reads_validity == has_nulls || (has_nulls && self.strict_inputs.is_some());
+        let mut loops = self.loops.iter().filter(applies);
+        let general = loops.next_back()?;
+        for faster in loops {
+            if faster.batches_to_skip.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+                match self.run_loop(faster, inputs, rows) {
+                    None => faster.batches_to_skip.store(SKIPPED_BATCHES, Relaxed),
+                    outputs => return outputs,
+                }
             }
         }
-        self.run_codes(&self.general, inputs, rows)
+        self.run_loop(general, inputs, rows)
     }
 
-    /// `codes` are this program's, and [`Self::run`] has checked `inputs`.
-    fn run_codes(&self, codes: &[Code; 2], inputs: &[ArrayRef], rows: usize) -> Option<Vec<ArrayRef>> {
-        let has_nulls = inputs.iter().any(|array| array.null_count() > 0);
-        let code = &codes[usize::from(has_nulls)];
+    /// The loop is this program's, and [`Self::run`] has checked `inputs`.
+    fn run_loop(&self, Loop { code, reads_validity, .. }: &Loop, inputs: &[ArrayRef], rows: usize) -> Option<Vec<ArrayRef>> {
         let (full_blocks, blocks) = (rows / BLOCK_ROWS, rows.div_ceil(BLOCK_ROWS));
 
         let mut read: Vec<Option<InputBuffer>> = Vec::with_capacity(2 * inputs.len());
         for (array, (_, layout)) in inputs.iter().zip(&self.inputs) {
-            read.extend([Some(InputBuffer::values(array, *layout)), has_nulls.then(|| InputBuffer::validity(array))]);
+            read.extend([Some(InputBuffer::values(array, *layout)), reads_validity.then(|| InputBuffer::validity(array))]);
         }
         let mut written: Vec<Option<(MutableBuffer, Layout)>> = Vec::with_capacity(2 * self.outputs.len());
         for ((_, layout), has_validity) in self.outputs.iter().zip(&code.writes_validity) {
@@ -118,7 +129,12 @@ impl Program {
             unsafe { buffer.set_len(blocks * layout.block_bytes()) };
             Some(buffer)
         });
-        self.outputs.iter().map(|(data_type, _)| columns::array(data_type, rows, filled.next()??, filled.next()?)).collect()
+        let of_inputs = |output: usize| columns::any_null(self.strict_inputs.as_ref()?[output].iter().map(|at| &inputs[*at]));
+        let arrays = self.outputs.iter().enumerate().map(|(at, (data_type, _))| {
+            let (values, validity) = (filled.next()??, filled.next()?);
+            columns::array(data_type, rows, values, validity.map(|bits| columns::nulls(bits, rows)).or_else(|| of_inputs(at)))
+        });
+        arrays.collect()
     }
 }
 
@@ -180,12 +196,24 @@ mod tests {
             for value in [0, -7, SMALL_END, -SMALL_END, SMALL_END + 1, -SMALL_END - 1, 1 << 32, i64::MAX, i64::MIN] {
                 let product = value.checked_mul(-factor).and_then(|left| left.checked_mul(value));
                 for other in [None, Some(1)] {
-                    program.general_batches_left.store(0, Relaxed);
+                    program.loops.iter().for_each(|one| one.batches_to_skip.store(0, Relaxed));
                     let expected = product.map(|product| vec![integers([other.map(|_| -factor), Some(product)])]);
                     assert_eq!(program.run(&[integers([other, Some(value)])], 2), expected, "{factor}, {value}");
-                    assert_eq!(program.general_batches_left.load(Relaxed) == 0, (-SMALL_END..=SMALL_END).contains(&value));
+                    assert_eq!(program.loops[0].batches_to_skip.load(Relaxed) == 0, (-SMALL_END..=SMALL_END).contains(&value));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn strict_outputs_get_the_nulls_of_their_own_inputs_whatever_lies_under_them() {
+        let outputs = [quotient(), Expr::Input(0).binary(Binary::Add, Expr::Input(1))].map(|expr| (expr, DataType::Int64));
+        let program = Program::compile(&[DataType::Int64, DataType::Int64], &outputs).unwrap();
+        for (under_null, skipped) in [(5, 0), (0, SKIPPED_BATCHES), (5, SKIPPED_BATCHES - 1)] {
+            let divisors = Arc::new(Int64Array::new(vec![under_null, 8, 10].into(), Some(vec![false, true, true].into())));
+            let expected = vec![integers([None, Some(125), Some(100)]), integers([None, None, Some(12)])];
+            assert_eq!(program.run(&[divisors, integers([Some(1), None, Some(2)])], 3), Some(expected));
+            assert_eq!(program.loops[0].batches_to_skip.load(Relaxed), skipped);
         }
     }
 
