@@ -214,20 +214,36 @@ impl Message<'_> {
     }
 
     /// Calls `each` with the name and value of each header.
-    pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) {
-        const FINE: c::rd_kafka_resp_err_t = c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
+    pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) -> Result<(), RDKafkaErrorCode> {
+        use c::rd_kafka_resp_err_t::{RD_KAFKA_RESP_ERR__NOENT as NONE, RD_KAFKA_RESP_ERR_NO_ERROR as FINE};
         let (mut headers, mut at, mut name, mut value, mut length) = (ptr::null_mut(), 0, ptr::null(), ptr::null(), 0);
-        // SAFETY: the headers belong to the message, and are only read after librdkafka has reported that they exist.
+        // SAFETY: the headers belong to the message, and are only read after librdkafka has reported that they exist. Each name
+        // follows its `HeaderSizes` in one allocation.
         unsafe {
-            if c::rd_kafka_message_headers(self.raw, &mut headers) != FINE {
-                return;
+            match c::rd_kafka_message_headers(self.raw, &mut headers) {
+                FINE => {}
+                NONE => return Ok(()),
+                _ => return Err(RDKafkaErrorCode::BadMessage),
             }
             while c::rd_kafka_header_get_all(headers, at, &mut name, &mut value, &mut length) == FINE {
-                each(CStr::from_ptr(name).to_bytes(), self.bytes(value, length));
+                let sizes = name.cast::<HeaderSizes>().sub(1).read_unaligned();
+                if (sizes.value, sizes.value_bytes) != (value, length) {
+                    return Err(RDKafkaErrorCode::NotImplemented);
+                }
+                each(std::slice::from_raw_parts(name.cast(), sizes.name_bytes), self.bytes(value, length));
                 at += 1;
             }
         }
+        Ok(())
     }
+}
+
+/// What precedes the name in `rd_kafka_header_t` of the bundled librdkafka. Its API returns a C string, but a name may contain NUL.
+#[repr(C)]
+struct HeaderSizes {
+    value_bytes: usize,
+    name_bytes: usize,
+    value: *const c_void,
 }
 
 impl Drop for Message<'_> {

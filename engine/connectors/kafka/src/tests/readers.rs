@@ -34,7 +34,7 @@ fn send(producer: &BaseProducer, topic: &str, numbers: std::ops::Range<i64>) {
     for n in numbers {
         let (key, value) = (format!("k{}", n % 50), format!("{n}{}", "é".repeat((n * n % 300) as usize)));
         let headers = [Some("x"), None].into_iter().take((n % 3) as usize);
-        let headers = headers.fold(OwnedHeaders::new(), |all, value| all.insert(Header { key: "same", value }));
+        let headers = headers.fold(OwnedHeaders::new(), |all, value| all.insert(Header { key: "same\0name", value }));
         let record = BaseRecord::to(topic).partition((n % 3) as i32).timestamp(1_700_000_000_000 - n * 7919 % 100_000);
         producer.send(BaseRecord { key: (n % 7 > 0).then_some(&key), ..record.payload(&value).headers(headers) }).unwrap();
     }

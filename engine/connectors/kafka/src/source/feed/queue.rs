@@ -50,15 +50,13 @@ impl QueueFeed {
 
     /// Takes the messages for the next check.
     fn fill(&mut self, mut wait: Duration) {
-        let size =
-            |one: &Message<'_>| RECORD_OVERHEAD_BYTES + one.key().map_or(0, <[u8]>::len) + one.value().map_or(0, <[u8]>::len);
         let mut bytes = 0;
         (self.is_confirmed, self.was_drained) = (false, false);
         while bytes < self.held_bytes_max && !self.was_drained {
             // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
             let fitting = (self.held_bytes_max - bytes) * self.queue.held().len() / bytes.max(1);
             let messages = self.queue.hold(fitting.clamp(1, BATCH), std::mem::take(&mut wait));
-            bytes += messages.iter().map(size).sum::<usize>();
+            bytes += messages.iter().map(size_of_message).sum::<usize>();
             self.was_drained = messages.is_empty();
         }
     }
@@ -124,6 +122,15 @@ impl Feed for QueueFeed {
     }
 }
 
+fn size_of_message(message: &Message<'_>) -> usize {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let mut size = RECORD_OVERHEAD_BYTES + length(message.key()) + length(message.value());
+    if message.error().is_none() {
+        let _reported_on_delivery = message.headers(|name, value| size += name.len() + length(value));
+    }
+    size
+}
+
 fn number_of(message: &Message<'_>) -> u64 {
     offset::number(message.topic(), message.partition())
 }
@@ -136,11 +143,14 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
         Some(error) => inlet.error(error, offset)?,
         None => {
             headers.clear();
-            if wanted.headers {
-                message.headers(|name, value| {
-                    frame::push(headers, Some(name));
-                    frame::push(headers, value);
-                });
+            let push = |name: &[u8], value: Option<&[u8]>| {
+                frame::push(headers, Some(name));
+                frame::push(headers, value);
+            };
+            if wanted.headers
+                && let Err(error) = message.headers(push)
+            {
+                return inlet.error(error, offset).map(|()| true);
             }
             let (time_ms, is_append_time) = message.timestamp();
             let leader_epoch = if wanted.leader_epoch { message.leader_epoch() } else { -1 };
