@@ -25,6 +25,7 @@ pub(crate) mod time_join;
 pub(crate) mod unique_names;
 pub(crate) mod unnest;
 pub(crate) mod unsupported;
+pub(crate) mod values;
 
 use std::collections::BTreeMap;
 

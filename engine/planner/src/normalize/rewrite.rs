@@ -8,7 +8,7 @@ use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut,
 
 use super::{
     array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, named_window, numbers,
-    row_values, state_ttl, time_join, unique_names, unnest, unsupported,
+    row_values, state_ttl, time_join, unique_names, unnest, unsupported, values,
 };
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};
@@ -111,6 +111,7 @@ impl VisitorMut for Rewriter<'_> {
             self.errors.push(error);
         }
         cast_names::rewrite(query);
+        values::unify_precisions(&mut query.body);
         ControlFlow::Continue(())
     }
 

@@ -47,8 +47,8 @@ fn lookups_read_what_the_sink_writes() {
         );
         run(&format!(
             "CREATE TABLE r {table}; INSERT INTO r VALUES
-               (1, 'a:b', X'00FF0D0A', 'é,\"\r\n', 1.50, 0.1, true, TIMESTAMP '2024-02-29 01:02:03.000004', DATE '1969-12-31');
-             INSERT INTO r VALUES (2, 'a:b', NULL, NULL, NULL, NULL, NULL, NULL, NULL);"
+               (1, 'a:b', X'00FF0D0A', 'é,\"\r\n', 1.50, 0.1, true, TIMESTAMP '2024-02-29 01:02:03.000004', DATE '1969-12-31'),
+               (2, 'a:b', NULL, NULL, NULL, NULL, NULL, NULL, NULL);"
         ))
         .unwrap();
         assert_eq!(server.keys("*"), [r"a\:b:1", r"a\:b:2"]);
