@@ -121,6 +121,11 @@ pub trait Operator: Send {
         None
     }
 
+    /// The name of an external table that the operator cannot reach, and what it waits for.
+    fn outage(&self) -> Option<(String, String)> {
+        None
+    }
+
     /// Requests the state that [`on_delta`](Self::on_delta) of this batch needs; returns `false` while it is loading, so call
     /// again. Called before `on_delta` if the shard has a device. An operator that requests nothing works, too, but blocks when
     /// it uses evicted state.

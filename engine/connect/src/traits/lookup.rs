@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 
-use crate::connect::{OptionSpec, OptionType, Options, SourceRef};
+use crate::connect::{OptionSpec, OptionType, Options, Rejected, SourceRef};
 use crate::error::Result;
 
 /// The maximum number of keys per request.
@@ -25,6 +25,11 @@ pub trait LookupClient: Send {
     /// and without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) the request is retried on a new
     /// connection.
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch>;
+
+    /// The stored rows that the last [`find`](Self::find) could not decode, and left out. They follow `on_error`.
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        Vec::new()
+    }
 }
 
 /// A lookup table, shared by the plan and all cores.

@@ -264,6 +264,11 @@ impl Operator for DeferredLookup {
         Some(self.counts)
     }
 
+    fn outage(&self) -> Option<(String, String)> {
+        let of_connections = self.connections.iter().find_map(|connection| connection.lookup_thread.owner.outage());
+        of_connections.or_else(|| self.loader.as_ref()?.owner.outage()).map(|reason| (self.plan.right.name.clone(), reason))
+    }
+
     fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
         Err(Diagnostic::internal("a lookup join must be called through on_part, as it may have to wait"))
     }

@@ -327,6 +327,14 @@ impl Operator for LookupJoin {
         Some(self.counts)
     }
 
+    fn outage(&self) -> Option<(String, String)> {
+        let reason = match &self.supplier {
+            Backend::Loader(loader) => loader.owner.outage(),
+            Backend::LookupThread(lookup_thread, _) => lookup_thread.owner.outage(),
+        };
+        reason.map(|reason| (self.plan.right.name.clone(), reason))
+    }
+
     fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
         Err(Diagnostic::internal("a lookup join must be called through on_part, as it may have to wait"))
     }

@@ -50,7 +50,7 @@ struct Mailbox {
 #[derive(Debug)]
 pub(super) struct Loader {
     mailbox: Arc<Mutex<Mailbox>>,
-    _owner: Owner,
+    pub(super) owner: Owner,
 }
 
 impl Loader {
@@ -92,7 +92,7 @@ impl WholeTable {
                         reader.post(Err(error), Vec::new());
                     }
                 })?;
-                Arc::new(Loader { mailbox, _owner: owner })
+                Arc::new(Loader { mailbox, owner })
             }
         };
         *running = Arc::downgrade(&loader);

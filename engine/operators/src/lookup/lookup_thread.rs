@@ -37,7 +37,7 @@ pub(super) struct LookupThread {
     questions: SyncSender<Vec<ArrayRef>>,
     answers: Receiver<Result<Answer>>,
     cache: Option<Arc<SharedCache>>,
-    _owner: Owner,
+    pub(super) owner: Owner,
 }
 
 impl LookupThread {
@@ -75,7 +75,7 @@ impl LookupThread {
                 }
             }
         })?;
-        Ok(Self { questions, answers, cache, _owner: owner })
+        Ok(Self { questions, answers, cache, owner })
     }
 
     /// Looks up the keys of a batch. At most [`BATCHES_MAX`] may be unanswered.
@@ -132,11 +132,11 @@ impl Client {
             }
         }
         drop(cache);
-        let (cached_bytes, mut encoded) = (all.byte_len(), Rows::default());
+        let (cached_bytes, mut encoded, mut rejected) = (all.byte_len(), Rows::default(), Vec::new());
         for part in missing.chunks(KEYS_MAX) {
             retry.check()?;
             let question = assemble(&self.key_schema, taken(wanted.columns(), &part.to_vec().into())?, part.len())?;
-            let found = Index::new(retry.run(|| self.find(&question))?, &self.found)?;
+            let found = Index::new(retry.run(|| self.find(&question, &mut rejected))?, &self.found)?;
             self.format.encode(&found.rows, &mut encoded)?;
             if all.byte_len() - cached_bytes + encoded.byte_len() > ANSWER_BYTES_MAX {
                 let message = format!("the rows for {} keys exceed {ANSWER_BYTES_MAX} bytes", missing.len());
@@ -156,16 +156,16 @@ impl Client {
                 }
             }
         }
-        let mut rejected = Vec::new();
         let parts = self.rows.compute(self.format.decode(all.iter())?, &mut rejected)?;
         let counts = LookupCounts { hits: (wanted.num_rows() - missing.len()) as u64, misses: missing.len() as u64 };
         Ok(Answer { batches: batches.len(), index: Arc::new(self.rows.index(&parts)?), rejected, counts })
     }
 
     /// A connection that fails isn't reused.
-    fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch> {
+    fn find(&mut self, keys: &RecordBatch, rejected: &mut Vec<Rejected>) -> Result<RecordBatch> {
         let mut connection = self.connection.take().map_or_else(|| self.table.connect(), Ok)?;
         let rows = connection.find(keys)?;
+        rejected.extend(connection.take_rejected());
         self.connection = Some(connection);
         assemble(&self.found.schema, rows.columns().to_vec(), rows.num_rows())
     }

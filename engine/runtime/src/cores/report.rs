@@ -53,6 +53,7 @@ impl Core {
         snapshot.queue.budget_bytes = (self.lane_bytes_max * self.exchange.lane_count()) as u64;
         snapshot.silent.clear();
         snapshot.idle.clear();
+        snapshot.outages.clear();
         snapshot.time_reports.clear();
         self.count_state();
         snapshot.core.clone_from(&self.progress);
@@ -86,6 +87,7 @@ impl Core {
             };
             if let Stage::Operator(operator) = &node.stage {
                 to.lookups = operator.lookups();
+                snapshot.outages.extend(operator.outage());
             }
             if let Stage::Sink(sink) = &node.stage {
                 (to.rows_out, to.bytes_out) = sink.written();

@@ -199,6 +199,11 @@ impl Control {
         self.snapshots.iter().map(|snapshot| lock(snapshot).clone()).collect()
     }
 
+    /// For each lookup table that some core cannot reach, one reason.
+    pub(crate) fn outages(&self) -> std::collections::BTreeMap<String, String> {
+        self.snapshots.iter().flat_map(|snapshot| lock(snapshot).outages.clone()).collect()
+    }
+
     /// Runs `body` on a thread of its own. Its error or panic fails the job and names the node.
     pub fn spawn_io(self: Arc<Self>, io: IoThread, body: impl FnOnce(&Self) -> Result<()> + Send + 'static) -> Result<()> {
         let control = self.clone();

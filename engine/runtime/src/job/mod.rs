@@ -284,14 +284,16 @@ impl Job {
         self.is_finished() && (self.control.is_aborted() || !self.control.has_io())
     }
 
-    /// The connection status of each source and sink that reports one, by name.
+    /// The connection status of each source and sink that reports one, by name. A lookup table counts as a source.
     #[must_use]
     pub fn connectors(&self) -> Vec<(NodeKind, String, ConnectorStatus)> {
         let sources = self.graph.sources().map(|(name, source)| (NodeKind::Source, name.to_owned(), source.status()));
         let status_of = |name, status| self.control.checkpoints.status_of(name, status);
         let sinks =
             self.graph.sinks().into_iter().map(|(name, sink)| (NodeKind::Sink, name.to_owned(), status_of(name, sink.status())));
-        sources.chain(sinks).filter(|(.., status)| *status != ConnectorStatus::default()).collect()
+        let waiting = |reason| ConnectorStatus { waits_for: Some(reason), ..ConnectorStatus::default() };
+        let lookups = self.control.outages().into_iter().map(|(name, reason)| (NodeKind::Source, name, waiting(reason)));
+        sources.chain(lookups).chain(sinks).filter(|(.., status)| *status != ConnectorStatus::default()).collect()
     }
 
     /// The job's progress, as of each core's last mark.

@@ -189,6 +189,8 @@ pub struct CoreSnapshot {
     pub idle: Vec<usize>,
     /// How many reports of event time each source has taken, with the index of its node.
     pub time_reports: Vec<(usize, u64)>,
+    /// The lookup tables that it cannot reach, each with the reason.
+    pub outages: Vec<(String, String)>,
     /// Usage of its nodes' input queues.
     pub queue: QueueUse,
 }

@@ -2,12 +2,11 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take;
-use tiderace_base::error::record::without_values;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::Rejected;
 use tiderace_connect::connect::lookup::{LookupClient, LookupTable};
 use tiderace_connect::format::columns::Flaw;
 use tiderace_connect::format::records::RecordDecoder;
@@ -30,29 +29,20 @@ impl LookupTable for Lookup {
         let table = self.table.clone();
         let connection = table.server.connect(&table.waiter, false).map_err(|fault| table.diagnose(fault))?;
         let decoder = table.decoders.as_ref().map(|make| make()).transpose()?;
-        Ok(Box::new(Client { table, key: self.key.clone(), connection, decoder }))
+        Ok(Box::new(Client { table, key: self.key.clone(), connection, decoder, rejected: Vec::new() }))
     }
 }
 
 impl Table {
     fn diagnose(&self, fault: Fault) -> Diagnostic {
-        if let Fault::Unavailable(why) = &fault {
-            self.waiter.waiting.set(Some(format!("{} to look up `{}`: {why}", self.server, self.name)));
-        }
         fault.diagnose(&self.server, Code::SourceUnavailable)
     }
 
-    fn reject(&self, Flaw { code, message }: Flaw) -> Result<()> {
-        let message = format!("bad row under {}: {}", self.layout.target(), without_values(code, &message));
-        if !self.skips_bad_rows {
-            return Err(Diagnostic::new(code, message)
-                .hint("correct the value or the table's definition, or set 'on_error' = 'skip' on this table"));
-        }
-        let skipped = self.skipped.fetch_add(1, Ordering::Relaxed) + 1;
-        if skipped.is_power_of_two() {
-            tracing::warn!(table = self.name, %code, skipped, "skipped a {message}");
-        }
-        Ok(())
+    /// The value stays in Redis, so the key stands for the row.
+    fn rejected(&self, key: &[u8], Flaw { code, message }: Flaw) -> Rejected {
+        let mut raw = String::from_utf8_lossy(key).into_owned();
+        raw.truncate(raw.floor_char_boundary(Rejected::RAW_BYTES_MAX));
+        Rejected { code, message, origin: self.layout.target(), position: None, raw }
     }
 }
 
@@ -61,6 +51,7 @@ struct Client {
     key: Vec<usize>,
     connection: Connection,
     decoder: Option<Box<dyn RecordDecoder>>,
+    rejected: Vec<Rejected>,
 }
 
 impl Client {
@@ -89,15 +80,14 @@ impl LookupClient for Client {
         let stored = self.fetch(&keys).map_err(|fault| self.table.diagnose(fault))?;
         let (table, layout) = (&self.table, &self.table.layout);
         table.waiter.waiting.set(None);
-        for _ in stored.iter().filter(|stored| matches!(stored, Stored::WrongType)) {
-            let expected = if matches!(layout.encoding, Encoding::Hash) { "hash" } else { "string" };
-            table.reject(Flaw { code: Code::BadRecord, message: format!("the key does not hold a {expected} (WRONGTYPE)") })?;
-        }
         let values = match &mut self.decoder {
             Some(decoder) => decode::records(decoder.as_mut(), &stored)?,
             None => decode::cells(&layout.value_schema(), &stored)?,
         };
-        values.flaws.into_iter().try_for_each(|flaw| table.reject(flaw))?;
+        let expected = if matches!(layout.encoding, Encoding::Hash) { "hash" } else { "string" };
+        let wrong_type = || Flaw { code: Code::BadRecord, message: format!("the key does not hold a {expected} (WRONGTYPE)") };
+        let wrong_types = (0..stored.len()).filter(|at| matches!(stored[*at], Stored::WrongType)).map(|at| (at, wrong_type()));
+        self.rejected = wrong_types.chain(values.flaws).map(|(at, flaw)| table.rejected(&keys[at], flaw)).collect();
 
         let found = UInt32Array::from_iter_values(values.keys.iter().map(|at| rows[*at]));
         let mut columns: Vec<_> = layout.values.iter().zip(values.rows.columns().iter().cloned()).collect();
@@ -107,5 +97,9 @@ impl LookupClient for Client {
         columns.sort_by_key(|(column, _)| **column);
         RecordBatch::try_new(layout.schema.clone(), columns.into_iter().map(|(_, array)| array).collect())
             .map_err(Diagnostic::internal)
+    }
+
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
     }
 }

@@ -1,5 +1,7 @@
 //! Turns stored values into the table's value columns.
 
+use std::collections::BTreeMap;
+
 use arrow::array::RecordBatch;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
@@ -13,7 +15,8 @@ pub(super) struct Values {
     pub(super) rows: RecordBatch,
     /// For each row, the index of its key.
     pub(super) keys: Vec<usize>,
-    pub(super) flaws: Vec<Flaw>,
+    /// By the index of the key.
+    pub(super) flaws: BTreeMap<usize, Flaw>,
 }
 
 fn present(stored: &[Stored]) -> impl Iterator<Item = (usize, &Vec<Option<Vec<u8>>>)> {
@@ -22,7 +25,7 @@ fn present(stored: &[Stored]) -> impl Iterator<Item = (usize, &Vec<Option<Vec<u8
 
 /// Each cell is the text of one column.
 pub(super) fn cells(schema: &SchemaRef, stored: &[Stored]) -> Result<Values> {
-    let (mut fields, mut keys, mut flaws) = (FieldSet::new(schema)?, Vec::new(), Vec::new());
+    let (mut fields, mut keys, mut flaws) = (FieldSet::new(schema)?, Vec::new(), BTreeMap::new());
     for (at, cells) in present(stored) {
         match fields.columns.iter_mut().zip(cells).try_for_each(|(column, cell)| append(column, cell.as_deref())) {
             Ok(()) => {
@@ -31,7 +34,7 @@ pub(super) fn cells(schema: &SchemaRef, stored: &[Stored]) -> Result<Values> {
             }
             Err(flaw) => {
                 fields.kill_from(fields.rows());
-                flaws.push(*flaw);
+                flaws.insert(at, *flaw);
             }
         }
     }
@@ -59,11 +62,16 @@ pub(super) fn records(decoder: &mut dyn RecordDecoder, stored: &[Stored]) -> Res
     let decoded = decoder.finish()?;
     let mut counts = vec![0; stored.len()];
     decoded.lines.iter().for_each(|at| counts[*at as usize] += 1);
-    decoded.rejected.iter().filter_map(|bad| bad.position).for_each(|at| counts[at as usize] += 1);
-    let mut flaws: Vec<Flaw> = decoded.rejected.into_iter().map(|bad| Flaw { code: bad.code, message: bad.message }).collect();
+    let mut flaws = BTreeMap::new();
+    for bad in decoded.rejected {
+        let at = bad.position.ok_or_else(|| Diagnostic::internal("a rejected value has no position"))? as usize;
+        counts[at] += 1;
+        flaws.insert(at, Flaw { code: bad.code, message: bad.message });
+    }
     // A format may skip a blank record or split an array, but a key has exactly one row.
-    for count in present(stored).map(|(at, _)| counts[at]).filter(|count| *count != 1) {
-        flaws.push(Flaw { code: Code::BadRecord, message: format!("expected one record in the value, got {count}") });
+    for (at, _) in present(stored).filter(|(at, _)| counts[*at] != 1) {
+        let message = format!("expected one record in the value, got {}", counts[at]);
+        flaws.entry(at).or_insert(Flaw { code: Code::BadRecord, message });
     }
     let keys = decoded.lines.iter().map(|at| *at as usize);
     let is_single: Vec<bool> = keys.clone().map(|at| counts[at] == 1).collect();

@@ -5,12 +5,10 @@ mod decode;
 mod fetch;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::lookup::LookupRef;
-use tiderace_connect::connect::table_options::ON_ERROR;
 use tiderace_connect::connect::{CoreInit, Ring, Source, SourceReader, SourceRef, TableSpec};
 use tiderace_connect::format::records::Decoders;
 
@@ -32,15 +30,7 @@ pub(crate) fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
         Encoding::Record(format) => Some((format.decoders)(&layout.record_table(options))?),
         Encoding::Hash | Encoding::Raw => None,
     };
-    Ok(Arc::new(RedisSource(Arc::new(Table {
-        name: spec.name.to_owned(),
-        server,
-        layout,
-        decoders,
-        skips_bad_rows: options.text(ON_ERROR).is_some_and(|policy| policy.trim().eq_ignore_ascii_case("skip")),
-        skipped: AtomicU64::new(0),
-        waiter: Waiter::default(),
-    }))))
+    Ok(Arc::new(RedisSource(Arc::new(Table { name: spec.name.to_owned(), server, layout, decoders, waiter: Waiter::default() }))))
 }
 
 fn needs_key() -> Diagnostic {
@@ -54,8 +44,6 @@ struct Table {
     server: Server,
     layout: Layout,
     decoders: Option<Decoders>,
-    skips_bad_rows: bool,
-    skipped: AtomicU64,
     waiter: Waiter,
 }
 

@@ -1,6 +1,6 @@
 //! Lookups of what another program has written.
 
-use crate::job::{INPUT, add, assert_fails, builder, look_up, rows};
+use crate::job::{INPUT, add, assert_fails, await_status, builder, look_up, rows, while_running};
 use crate::server::Server;
 
 const HASH: &str = "'data-type' = 'hash'";
@@ -43,6 +43,26 @@ fn a_wrong_type_or_value_is_a_bad_row_and_not_a_miss() {
 }
 
 #[test]
+fn the_key_of_a_bad_value_reaches_the_dead_letters_of_the_job() {
+    let server = Server::start();
+    server.run("HSET p:1 age old; HSET p:2 age 5; SET p:3 text");
+    let sql = format!(
+        "SET 'on_error' = 'dead_letter(bad)'; {INPUT} CREATE TABLE r {};
+         CREATE TABLE bad (origin STRING, `position` BIGINT, code STRING, message STRING, `raw` STRING PRIMARY KEY NOT ENFORCED)
+           WITH ({}, {HASH}, 'key-prefix' = 'bad:');
+         CREATE MATERIALIZED VIEW joined AS SELECT k, age FROM t LEFT JOIN r FOR SYSTEM_TIME AS OF t.pt ON r.id = t.k;",
+        people(&server, HASH),
+        server.options()
+    );
+    let job = builder(&sql).start().unwrap();
+    (1..=4).for_each(|k| add(&job, k, 0));
+    job.finish().unwrap();
+    assert_eq!(rows(&job), ["1|NULL", "2|5", "3|NULL", "4|NULL"]);
+    assert_eq!(server.keys("bad:*"), ["bad:p:1", "bad:p:3"]);
+    assert_eq!(server.query::<String>("HGET bad:p:1 code"), "TR-3105");
+}
+
+#[test]
 fn many_keys_are_pipelined() {
     let server = Server::start();
     server.run(&(1..=5000).fold("MSET".to_owned(), |command, id| command + &format!(" p:{} n,{id}", 2 * id)));
@@ -70,8 +90,12 @@ fn lookups_survive_a_restart_and_full_memory_and_only_a_cache_keeps_old_values()
     server.script("stop");
     for job in &jobs {
         (1..=3).for_each(|k| add(job, k, 2));
+        await_status(job, "of 100 of a lookup");
     }
     server.script("start --maxmemory 1");
+    for job in &jobs {
+        while_running(job, || job.job().connectors().iter().all(|(.., status)| status.waits_for.is_none()));
+    }
     let [fresh, cached] = jobs.map(|job| job.finish().map(|_| rows(&job)).unwrap());
     assert_eq!(fresh, ["1|1", "2|2", "2|7", "2|NULL"]);
     assert_eq!(cached, ["1|1", "2|1", "2|2", "2|NULL"]);
