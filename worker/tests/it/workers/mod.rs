@@ -3,6 +3,8 @@
 mod failover;
 mod hints;
 #[cfg(feature = "kafka")]
+mod hybrid;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod local;
 mod orders;
@@ -11,6 +13,7 @@ mod pods;
 mod postgres;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod redis;
+mod s3_files;
 mod serve;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod targets;
