@@ -1,5 +1,8 @@
 //! A checkpoint as the workers agree on it. It names files; rows and source positions stay on the volumes.
 
+/// See [`Part::for_first_worker`]. A field would change the format of stored Raft logs.
+const FOR_FIRST_WORKER: &str = "\0first\0";
+
 crate::replicated! {
     /// A committed checkpoint.
     pub struct Checkpoint {
@@ -73,6 +76,26 @@ crate::replicated! {
 }
 
 impl Part {
+    /// The name under which a worker reports pieces of `node` that worker 0 is to publish. The committed checkpoint has them in
+    /// that worker's part, under the node's own name.
+    #[must_use]
+    pub fn for_first_worker(node: &str) -> String {
+        format!("{FOR_FIRST_WORKER}{node}")
+    }
+
+    /// Moves the pieces [for worker 0](Self::for_first_worker) to the end of its part, after the earlier output that it carries.
+    pub(crate) fn gather(mut parts: Vec<Self>) -> Vec<Self> {
+        for worker in 0..parts.len() {
+            for (node, pieces) in std::mem::take(&mut parts[worker].pieces) {
+                match node.strip_prefix(FOR_FIRST_WORKER) {
+                    Some(node) => parts[0].pieces.push((node.to_owned(), pieces)),
+                    None => parts[worker].pieces.push((node, pieces)),
+                }
+            }
+        }
+        parts
+    }
+
     /// The pieces that may be unpublished, oldest first: each list with its version and node name.
     pub fn output(&self, version: u64) -> impl Iterator<Item = (u64, &str, &[String])> {
         let sending = self.sending.iter().flat_map(|batch| batch.pieces.iter().map(move |pieces| (batch.version, pieces)));

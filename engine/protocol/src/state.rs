@@ -394,7 +394,7 @@ impl State {
             time_us,
             finished: ended == Some(Outcome::Finished),
             owners: self.owners.clone(),
-            parts: self.members.iter_mut().map(|member| std::mem::take(&mut member.part)).collect(),
+            parts: Part::gather(self.members.iter_mut().map(|member| std::mem::take(&mut member.part)).collect()),
         });
         Ok(Phase::Store)
     }

@@ -77,12 +77,23 @@ impl Graph {
         }
     }
 
+    /// Refuses a job that would never publish its rows without checkpoints.
+    pub(crate) fn check_without_checkpoints(&self) -> Result<()> {
+        let sink = self.sinks().into_iter().find(|(_, sink)| sink.commits_globally());
+        let source = self.sources().find(|(_, source)| !source.is_bounded());
+        let Some(((sink, _), (source, _))) = sink.zip(source) else { return Ok(()) };
+        let message = format!("sink `{sink}` would never commit: the job has no checkpoints, and source `{source}` does not end");
+        Err(Diagnostic::new(Code::CheckpointUnsupported, message).hint("add SET 'checkpoint.directory' = 'checkpoints';"))
+    }
+
     /// Routes all rows of sinks that need one publisher to core 0.
-    pub(crate) fn route_for_workers(&mut self) {
+    pub(crate) fn route_for_workers(&mut self, has_checkpoints: bool) {
         let has_transactions = self.sources().any(|(_, source)| source.has_transactions());
         for node in &mut self.nodes {
-            if matches!(&node.role, Role::Sink(spec) if spec.sink.needs_one_publisher() || has_transactions && spec.sink.may_hold_back())
-            {
+            let Role::Sink(SinkSpec { sink, .. }) = &node.role else { continue };
+            // Only a checkpoint brings the pieces of several workers together.
+            let commits_alone = if sink.commits_globally() { !has_checkpoints } else { has_transactions && sink.may_hold_back() };
+            if commits_alone || sink.needs_one_publisher() {
                 node.inputs.iter_mut().for_each(|input| input.route = Route::Single);
             }
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -91,8 +92,19 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn needs_one_publisher(&self) -> bool {
         false
     }
+    /// Whether one commit publishes the rows of all workers. Worker 0 then gets all their parts, oldest checkpoint first, and the
+    /// others get none; so a part must not depend on its worker's volume. Without checkpoints the job must be bounded, and with
+    /// several workers all rows go to core 0.
+    fn commits_globally(&self) -> bool {
+        false
+    }
+    /// The default of `checkpoint.interval` for a job with this sink, if its commits are costly.
+    fn checkpoint_interval(&self) -> Option<Duration> {
+        None
+    }
     /// Whether it may [hold back](Self::holds_back) output. With several workers, it then gets all rows on core 0 if a source
-    /// [has transactions](crate::connect::Source::has_transactions), so that one commit publishes them.
+    /// [has transactions](crate::connect::Source::has_transactions), so that one commit publishes them, unless it
+    /// [commits globally](Self::commits_globally).
     fn may_hold_back(&self) -> bool {
         false
     }

@@ -316,7 +316,10 @@ impl Coordinator {
         }
         let endings: Option<Vec<Ending>> = collected.cores.iter().map(|core| core.ending).collect();
         let ending = endings.map(|all| if all.contains(&Ending::Stopped) { Ending::Stopped } else { Ending::Finished });
-        let named = |(sink, pieces): (usize, Vec<String>)| (self.sinks[sink].0.clone(), pieces);
+        let named = |(sink, pieces): (usize, Vec<String>)| {
+            let (node, sink) = &self.sinks[sink];
+            (if sink.commits_globally() { Part::for_first_worker(node) } else { node.clone() }, pieces)
+        };
         let pieces = std::mem::take(&mut collected.pieces).into_iter().map(named).filter(|(_, pieces)| !pieces.is_empty());
         let cores = collected.cores.iter().map(|core| core.tables).collect();
         let time_us = collected.time_us;

@@ -99,7 +99,7 @@ impl Job {
         let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
         let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
         if placement.workers > 1 {
-            graph.route_for_workers();
+            graph.route_for_workers(options.checkpoints.is_some());
         }
         let mut job = Self {
             control: Arc::new(Control::new(&options.name, placement)),
@@ -183,7 +183,7 @@ impl Job {
 
     /// The directory of the job's checkpoints, if it keeps any.
     fn open_checkpoints(&self, options: &JobOptions, placement: Placement) -> Result<Option<Directory>> {
-        let Some(checkpoints) = &options.checkpoints else { return Ok(None) };
+        let Some(checkpoints) = &options.checkpoints else { return self.graph.check_without_checkpoints().map(|()| None) };
         if let Some((name, _)) = self.graph.sources().find(|(_, source)| !source.is_resumable()) {
             return Err(not_resumable(name));
         }
