@@ -211,7 +211,7 @@ impl SplitWatermarks {
     }
 
     /// Ends an epoch of `elapsed_us`. `starved`: a poll in this epoch returned no rows, and the source was never held back.
-    /// Returns the same as [`Self::current`].
+    /// Returns [`Self::current`], except that a source is not idle in an epoch in which it had rows.
     pub fn cut(&mut self, elapsed_us: i64, starved: bool) -> (Watermark, bool) {
         if starved {
             self.waited_us = self.waited_us.saturating_add(elapsed_us);
@@ -233,10 +233,18 @@ impl SplitWatermarks {
                     split.idle |= split.silent_us >= timeout_us;
                     self.unread -= usize::from(was_unread && split.idle);
                 }
-                split.active = false;
             }
         }
-        self.current()
+        let active = self.splits.values_mut().filter_map(|split| std::mem::take(&mut split.active).then_some(split.watermark));
+        match (active.filter(|us| *us > Watermark::MIN.0).min(), self.current()) {
+            // Splits may deliver rows and turn idle within one epoch. An idle source's watermark is ignored, so their windows
+            // would stay open.
+            (Some(least), (_, true)) => {
+                self.reached = self.reached.max(least);
+                (Watermark(self.reached), false)
+            }
+            (_, current) => current,
+        }
     }
 
     /// How long the source has been polled without any rows, µs.
@@ -390,6 +398,17 @@ mod tests {
         assert_eq!(source.current(), (Watermark(30), false), "A counts again");
         source.rest(A);
         assert_eq!(source.current(), (Watermark(50), false));
+    }
+
+    #[test]
+    fn rows_move_the_watermark_although_their_splits_turn_idle_in_the_same_epoch() {
+        let mut source = SplitWatermarks::new(None);
+        for (split, us) in [(A, Some(10)), (B, Some(20)), (SplitId(3), None)] {
+            source.advance(split, us);
+            source.rest(split);
+        }
+        assert_eq!(source.cut(100, true), (Watermark(10), false));
+        assert_eq!(source.cut(100, true), (Watermark(10), true));
     }
 
     #[test]
