@@ -26,13 +26,18 @@ pub(crate) struct Service {
 
 impl Service {
     fn start(name: &'static str) -> Self {
+        Self::start_with(name, "")
+    }
+
+    /// `variables` are assignments for the script's start.
+    fn start_with(name: &'static str, variables: &str) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         // Below the ephemeral ports, so they are still free after a restart. Kafka needs four.
         let mut ports = std::iter::repeat_with(|| 10_000 + (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 500 * 4);
         let port = ports.find(|first| (*first..first + 4).all(|port| TcpListener::bind(format!("127.0.0.1:{port}")).is_ok()));
         let mut service = Self { name, home: tempfile::tempdir().unwrap(), port: port.unwrap(), guard: None };
-        let script = r#"trap '' INT PIPE; "$0" start >/dev/null </dev/null && echo ready && cat; "$0" kill"#;
-        let guard = service.guard.insert(service.shell(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let script = format!(r#"trap '' INT PIPE; {variables} "$0" start >/dev/null </dev/null && echo ready && cat; "$0" kill"#);
+        let guard = service.guard.insert(service.shell(&script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let is_ready = BufReader::new(guard.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "ready");
         assert!(is_ready, "{name} doesn't start; `make services` installs what it needs");
         service
@@ -81,6 +86,15 @@ pub(crate) fn start_s3() -> Option<(Service, Vec<(&'static str, String)>)> {
         ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
     ];
     Some((s3, environment))
+}
+
+/// An Iceberg REST catalog whose tables are on `s3`, and its URI.
+#[cfg(feature = "full")]
+pub(crate) fn start_catalog(s3: &Service) -> (Service, String) {
+    let variables = format!("TIDERACE_ICEBERG_PORT=$TIDERACE_S3_PORT TIDERACE_S3_PORT={}", s3.port);
+    let catalog = Service::start_with("iceberg-rest", &variables);
+    let uri = format!("http://127.0.0.1:{}", catalog.port);
+    (catalog, uri)
 }
 
 fn site_with_s3() -> Option<(Service, Site)> {

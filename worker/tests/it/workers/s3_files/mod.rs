@@ -1,7 +1,7 @@
 //! The `filesystem` connector on a real S3-compatible server. Input is uploaded with curl, and output is read from the server's disk.
 
 mod options;
-mod proxy;
+pub(super) mod proxy;
 mod reading;
 mod recovery;
 mod writing;

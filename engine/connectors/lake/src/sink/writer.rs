@@ -1,0 +1,113 @@
+//! One core's writer for one statement.
+
+use std::sync::Arc;
+
+use arrow::array::BooleanArray;
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::{Schema, SchemaRef};
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::ids::Epoch;
+use tiderace_connect::connect::{Changes, RowKind, SinkWriter};
+
+use super::convert::Converter;
+use super::names::descriptor_folder;
+use super::session::Session;
+use crate::commit::{ChangedKeys, Descriptor};
+use crate::table::SnapshotRef;
+use crate::write::DataWriter;
+
+pub(super) struct Writer {
+    session: Arc<Session>,
+    input: SchemaRef,
+    /// The next checkpoint.
+    version: u64,
+    /// `None` until that checkpoint has rows.
+    piece: Option<Piece>,
+}
+
+/// A writer's output between two checkpoints.
+struct Piece {
+    name: String,
+    snapshot: SnapshotRef,
+    converter: Converter,
+    data: DataWriter,
+    /// The key's columns in the table.
+    key: Vec<usize>,
+    changed: Option<ChangedKeys>,
+}
+
+impl Writer {
+    pub fn new(session: Arc<Session>, input: SchemaRef) -> Self {
+        session.add_writer();
+        Self { version: session.resumed + 1, session, input, piece: None }
+    }
+
+    fn store_piece(&mut self) -> Result<Option<String>> {
+        self.piece.take().map(|piece| piece.store(&self.session)).transpose()
+    }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+        match &mut self.piece {
+            _ if changes.rows.num_rows() == 0 => Ok(()),
+            Some(piece) => piece.write(changes),
+            None => self.piece.insert(Piece::new(&self.session, &self.input, self.version)?).write(changes),
+        }
+    }
+
+    fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
+        Ok(())
+    }
+
+    fn prepare(&mut self) -> Result<Vec<String>> {
+        self.version += 1;
+        self.store_piece().map(Vec::from_iter)
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        let piece = self.store_piece()?;
+        self.session.finish_writer(piece)
+    }
+}
+
+impl Piece {
+    fn new(session: &Session, input: &Schema, version: u64) -> Result<Self> {
+        let (snapshot, mut options) = (session.snapshot()?, session.write_options());
+        let (layout, name) = (snapshot.layout().clone(), session.new_piece(&*snapshot, version));
+        let (key, mut changed) = (session.declared.key_in(&layout), None);
+        if !key.is_empty() {
+            options.buffer_bytes /= 2;
+            changed = Some(ChangedKeys::new(&layout, &key, options.buffer_bytes, &options.scratch)?);
+        }
+        let converter = Converter::new(input, layout.schema.clone());
+        let data = DataWriter::new(session.declared.table.store().clone(), layout, options, name.clone())?;
+        Ok(Self { name, snapshot, converter, data, key, changed })
+    }
+
+    fn write(&mut self, Changes { rows, kinds }: &Changes) -> Result<()> {
+        let Some(changed) = &mut self.changed else { return self.data.write(&self.converter.rows(rows)?) };
+        let Some(kinds) = kinds.as_ref().filter(|kinds| kinds.contains(&RowKind::Delete)) else {
+            let rows = self.converter.rows(rows)?;
+            let keys = Vec::from_iter(self.key.iter().map(|at| rows.column(*at).clone()));
+            return changed.record(&keys, self.data.write_tracked(&rows)?.into_iter().map(Some));
+        };
+        // A delete may have only its key, so the rest of it isn't converted.
+        let is_kept = BooleanArray::from(Vec::from_iter(kinds.iter().map(|kind| *kind != RowKind::Delete)));
+        let kept = filter_record_batch(rows, &is_kept).map_err(|error| Diagnostic::internal(error.to_string()))?;
+        let mut addresses = self.data.write_tracked(&self.converter.rows(&kept)?)?.into_iter();
+        let keys: Vec<_> = self.key.iter().map(|at| self.converter.column(rows, *at)).collect::<Result<_>>()?;
+        changed.record(&keys, is_kept.values().iter().map(|is_kept| if is_kept { addresses.next() } else { None }))
+    }
+
+    /// Makes the data files durable, and then their descriptor.
+    fn store(self, session: &Session) -> Result<String> {
+        let location = format!("{}/{}", descriptor_folder(&*self.snapshot), self.name);
+        Descriptor::new(&*self.snapshot, self.data.finish()?, self.changed).store(
+            session.declared.table.store(),
+            &location,
+            &session.write_options().scratch,
+        )?;
+        Ok(self.name)
+    }
+}
