@@ -1,0 +1,83 @@
+//! The files of a table's transaction log.
+
+pub(crate) mod action;
+mod error;
+pub(crate) mod path;
+mod publish;
+mod replay;
+mod vector;
+
+use std::fmt;
+use std::num::NonZero;
+use std::sync::OnceLock;
+
+use delta_kernel::Engine;
+use delta_kernel_default_engine::DefaultEngine;
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_lake::store::Store;
+use url::Url;
+
+use self::action::Actions;
+
+/// How many requests one operation has in flight.
+pub(crate) const REQUESTS_MAX: NonZero<usize> = NonZero::new(8).unwrap();
+
+/// The log of a table that may not exist yet. It displays as the table's name.
+pub(crate) struct Log {
+    pub store: Store,
+    /// The table's folder.
+    pub root: String,
+    pub url: Url,
+    /// Has a thread, which planning should not start.
+    engine: OnceLock<Box<dyn Engine>>,
+    has_conditional_writes: OnceLock<()>,
+}
+
+impl Log {
+    pub fn new(store: Store, root: String) -> Result<Self, url::ParseError> {
+        let url = path::root_url(&root)?;
+        Ok(Self { store, root, url, engine: OnceLock::new(), has_conditional_writes: OnceLock::new() })
+    }
+
+    /// Reads files for the kernel. It cannot write.
+    pub fn engine(&self) -> &dyn Engine {
+        let start = || DefaultEngine::builder(self.store.object_store(&self.root)).with_buffer_size(REQUESTS_MAX).build();
+        self.engine.get_or_init(|| Box::new(start())).as_ref()
+    }
+
+    /// The location of a file in the log's folder.
+    pub fn file(&self, name: &str) -> String {
+        format!("{}/_delta_log/{name}", self.root)
+    }
+
+    pub fn commit_file(&self, version: u64) -> String {
+        self.file(&format!("{version:020}.json"))
+    }
+
+    /// The location of a URI in an action.
+    pub fn location(&self, uri: &str) -> Result<String> {
+        path::location(&self.root, uri).map_err(|reason| self.unreadable(format!("the path of each file {reason}")))
+    }
+
+    pub fn read_commit(&self, version: u64) -> Result<Option<Actions>> {
+        let corrupt = |error| -> Diagnostic { self.corrupt(format!("commit {version}: {error}")) };
+        let content = self.store.get_if_exists(&self.commit_file(version))?;
+        content.map(|content| Actions::parse(&content).map_err(corrupt)).transpose()
+    }
+}
+
+impl fmt::Display for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Delta table '{}'", self.root)
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+pub(crate) fn now_ms() -> i64 {
+    chrono::Utc::now().timestamp_millis()
+}
