@@ -246,6 +246,8 @@ impl ViewHandle {
     }
 
     fn request_rows(&self, epoch: Epoch, deadline: Instant) -> Result<ReadOutcome> {
+        let count_ended = || self.parts().values().filter(|part| part.ended.is_some()).count();
+        let ended_before = count_ended();
         let (cores, answers) = {
             let parts = self.parts();
             if self.shared.cores.get() != Some(&parts.len()) {
@@ -254,6 +256,11 @@ impl ViewHandle {
             // One slot per core, so sending never blocks.
             let (answer, answers) = sync_channel(parts.len());
             for part in parts.values() {
+                // A core without input may end long before the others.
+                if let Some((last, rows)) = &part.ended {
+                    let _has_room = answer.send(if *last > epoch { Answer::Missed(*last) } else { Answer::Rows(rows.clone()) });
+                    continue;
+                }
                 match part.requests.try_send(Request { epoch, answer: answer.clone() }) {
                     Ok(()) => {}
                     Err(TrySendError::Full(_)) => {
@@ -279,7 +286,7 @@ impl ViewHandle {
                         missed = missed.max(Some(latest));
                         break;
                     }
-                    Err(RecvTimeoutError::Timeout) if Instant::now() < deadline && self.ended().is_none() => {}
+                    Err(RecvTimeoutError::Timeout) if Instant::now() < deadline && count_ended() == ended_before => {}
                     Err(_) => return Ok(ReadOutcome::Waiting),
                 }
             }
