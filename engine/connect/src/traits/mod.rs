@@ -1,8 +1,10 @@
 //! The traits that connectors implement, and the context in which they run.
 
 pub mod composite;
+pub mod hints;
 pub mod history;
 pub mod lookup;
+pub mod row_times;
 pub mod run;
 pub mod sink;
 pub mod source;

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::batch::Weights;
 use crate::connect::composite::Continuation;
-use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, Slot, lookup};
+use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, ScanHints, Slot, lookup};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, SplitId};
 
@@ -39,6 +39,11 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn restrict(&self, _column: usize, _values: &[ScalarValue]) -> Option<SourceRef> {
         None
     }
+    /// The same source, which uses `hints` to skip and order its input; `None` if it has no use for any hints. Does no I/O.
+    #[doc(hidden)]
+    fn with_hints(&self, _hints: &ScanHints) -> Result<Option<SourceRef>> {
+        Ok(None)
+    }
     /// The number of bytes over all cores, if it is known in advance and the number of rows isn't; for progress bars only. May do I/O (list
     /// files), so call it once, outside of the cores. Compare with [`SourceReader::bytes_read`].
     fn bytes_hint(&self) -> Option<u64> {
@@ -53,6 +58,10 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     /// May do I/O.
     fn snapshot(&self) -> Result<Option<lookup::Snapshot>> {
         Ok(None)
+    }
+    /// Whether a [snapshot](Self::snapshot) keeps its rows while the table changes.
+    fn has_immutable_snapshots(&self) -> bool {
+        false
     }
     /// The maximum fractional-second precision of its times; `None`: no limit.
     fn time_digits(&self) -> Option<u8> {

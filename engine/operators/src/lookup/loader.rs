@@ -147,7 +147,7 @@ impl Reader {
         let snapshot = self.table.source.snapshot()?;
         let read = self.read(snapshot.as_ref().map_or(&self.table.source, |snapshot| &snapshot.source), retry);
         let version = snapshot.map(|snapshot| snapshot.version);
-        if self.version()? != version {
+        if !self.table.source.has_immutable_snapshots() && self.version()? != version {
             return Err(Diagnostic::new(Code::SourceUnavailable, "the table changed while it was being read")
                 .hint("write a new file under a hidden name, then rename it"));
         }

@@ -10,6 +10,9 @@ use crate::bind::context::Leaf;
 use crate::bind::views::View;
 use crate::expr::field_access;
 
+/// Limits the depth of [`TableUsage::filter`].
+const FILTERED_READERS_MAX: usize = 32;
+
 /// The usage of one table, across all its readers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TableUsage {
@@ -18,6 +21,8 @@ pub(crate) struct TableUsage {
     /// For each reader with an equality filter: the column and the values that it keeps (`event_type = 2`); `None` once a reader
     /// wants all rows.
     pub only: Option<Vec<(usize, Vec<ScalarValue>)>>,
+    /// Holds for every row that some reader keeps; `None` once a reader wants all rows.
+    pub filter: Option<Expr>,
     readers: usize,
 }
 
@@ -45,6 +50,7 @@ impl TableUsage {
     pub(crate) fn want_all(&mut self, columns: usize) {
         self.columns = (0..columns).map(|column| (column, ColumnUsage::Whole)).collect();
         self.only = None;
+        self.filter = None;
     }
 
     pub(crate) fn add_column(&mut self, column: usize, usage: ColumnUsage) {
@@ -147,6 +153,12 @@ fn add_scan(scan: &TableScan, above: &[&LogicalPlan], usages: &mut BTreeMap<Stri
             all.push(kept);
             Some(all)
         }
+        _ => None,
+    };
+    let filter = filters.into_iter().cloned().reduce(Expr::and);
+    usage.filter = match usage.readers {
+        0 => filter,
+        1..FILTERED_READERS_MAX => usage.filter.take().zip(filter).map(|(others, own)| others.or(own)),
         _ => None,
     };
     usage.readers += 1;

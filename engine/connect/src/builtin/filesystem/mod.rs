@@ -4,7 +4,8 @@ mod commit;
 pub(crate) mod compression;
 mod failure;
 pub(crate) mod listing;
-pub(crate) mod parquet;
+#[doc(hidden)]
+pub mod parquet;
 mod part;
 pub(crate) mod partition;
 mod sink;

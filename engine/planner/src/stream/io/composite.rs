@@ -28,7 +28,7 @@ pub(super) fn declaration(table: &PlannedTable, read: &Schema, watermark: Option
     Ok(Declaration { columns: columns.collect(), time })
 }
 
-fn time_exprs(table: &PlannedTable, read: &Schema, column: usize, watermark: Expr) -> Result<Option<TimeExprs>> {
+pub(super) fn time_exprs(table: &PlannedTable, read: &Schema, column: usize, watermark: Expr) -> Result<Option<TimeExprs>> {
     let time = over_source(table, read, ident(table.schema.field(column).name()))?;
     let watermark = over_source(table, read, watermark)?;
     let both = [&time, &watermark];

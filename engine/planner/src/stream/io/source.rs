@@ -15,7 +15,7 @@ use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::{LogicalStep, compile, physical};
 use crate::connect::filesystem::FILE_RECORD;
-use crate::connect::{Connector, ConnectorSpec, TableSpec, UNCHANGED, UPSERT_KEY, memory};
+use crate::connect::{Connector, ConnectorSpec, ScanHints, SourceRef, TableSpec, UNCHANGED, UPSERT_KEY, memory};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{self, clock, references, unqualified};
@@ -159,7 +159,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
                     let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
                     compose(&table, &composite::declaration(planned, &table.schema, watermark).map_err(|e| diagnose(&e, span))?)
                 }
-                None => make(&table),
+                None => make(&table).and_then(|source| with_hints(builder, planned, &usage, source)),
             };
             source.map(|source| match builder.wrap_source {
                 Some(wrap) => wrap(name, source),
@@ -309,6 +309,25 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         builder.changelogs.keyed.insert(name.to_owned(), KeyedChanges { source, midstream_upserts });
     }
     Ok(stream)
+}
+
+/// Tells a source that has statistics which rows the job needs, and how it computes event times.
+fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, source: SourceRef) -> Result<SourceRef> {
+    let (mut hints, schema) = (ScanHints::default(), source.schema());
+    if source.with_hints(&hints)?.is_none() {
+        return Ok(source);
+    }
+    // Enforcing a length may change a value before the filter sees it.
+    let has_lengths = builder.lengths == LengthPolicy::Error && table.def.columns.iter().any(|column| column.length.is_some());
+    hints.filter = usage.filter.clone().filter(|_| !has_lengths);
+    if let Some((time, watermark)) = table.watermark.clone() {
+        let exprs = composite::time_exprs(table, &schema, time, without_calendar(watermark));
+        hints.has_watermark = true;
+        hints.time = exprs.map_err(|e| diagnose(&e, table.def.span))?;
+        hints.time_column = schema.index_of(table.schema.field(time).name()).ok();
+        hints.max_future_us = builder.allowed_future_us;
+    }
+    Ok(source.with_hints(&hints)?.unwrap_or(source))
 }
 
 /// The hidden columns that give a row's origin, with their metadata keys. Empty if the connector doesn't provide them.

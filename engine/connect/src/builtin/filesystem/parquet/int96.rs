@@ -8,7 +8,7 @@ use ::parquet::basic::Type as PhysicalType;
 use ::parquet::errors::Result;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
 
-use super::input::Input;
+use crate::s3::ParquetInput;
 
 /// The zone that marks INT96 columns. They are instants in Spark and local times in Flink, so the table's type decides.
 const ZONE: &str = "+00:00";
@@ -19,8 +19,8 @@ pub fn is_marked(zone: Option<&str>) -> bool {
 }
 
 /// A file's metadata, with INT96 columns in microseconds.
-pub fn load(file: &Input) -> Result<ArrowReaderMetadata> {
-    let found = ArrowReaderMetadata::try_new(Arc::new(super::footer::read(file)?), ArrowReaderOptions::new())?;
+pub fn load(file: &ParquetInput, options: ArrowReaderOptions) -> Result<ArrowReaderMetadata> {
+    let found = ArrowReaderMetadata::try_new(Arc::new(super::footer::read(file)?), options)?;
     let physical: Vec<PhysicalType> = found.parquet_schema().columns().iter().map(|leaf| leaf.physical_type()).collect();
     if !physical.contains(&PhysicalType::INT96) {
         return Ok(found);

@@ -2,43 +2,41 @@
 //! is rejected on its own.
 
 mod convert;
+mod decode;
 mod footer;
-mod input;
 mod int96;
 
 use std::sync::Arc;
 
 use ::parquet::arrow::ProjectionMask;
-use ::parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use ::parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 use ::parquet::basic::Compression;
 use ::parquet::file::metadata::RowGroupMetaData;
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, new_null_array};
-use arrow::compute::filter;
-use arrow::datatypes::{DataType, Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, Fields, SchemaRef};
 
-use self::convert::{Slot, convert, find, fits};
-use self::input::Input;
+use self::convert::find;
+pub use self::convert::fits;
+pub use self::decode::decode;
+pub use self::int96::load as load_metadata;
 use super::failure::{Damage, Failure};
 use super::listing::FileInfo;
-use crate::batch::Weights;
-use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic};
 use crate::format::Decoded;
-use crate::format::cells::row_json;
 use crate::format::columns::sql_type;
 use crate::format::names::Target;
+use crate::s3::ParquetInput;
 
 /// Rows that are read at once.
 const BATCH_ROWS: usize = 8192;
 
 /// The compressed bytes of each row group of a file.
-pub fn row_groups(file: &FileInfo) -> Result<Vec<u64>, Failure> {
+pub(crate) fn row_groups(file: &FileInfo) -> Result<Vec<u64>, Failure> {
     let (builder, _) = open(file)?;
     Ok(builder.metadata().row_groups().iter().map(|group| group.compressed_size().max(0) as u64).collect())
 }
 
 /// The columns that a file declares.
-pub fn columns(file: &FileInfo) -> Result<SchemaRef, Diagnostic> {
+pub(crate) fn columns(file: &FileInfo) -> Result<SchemaRef, Diagnostic> {
     match open(file) {
         Ok((builder, _)) => Ok(Arc::clone(builder.schema())),
         Err(Failure::Damaged(damage)) => {
@@ -48,8 +46,21 @@ pub fn columns(file: &FileInfo) -> Result<SchemaRef, Diagnostic> {
     }
 }
 
-fn open(file: &FileInfo) -> Result<(ParquetRecordBatchReaderBuilder<Input>, Input), Failure> {
-    let input = Input::open(file).map_err(|e| {
+/// The index of the one field that `name` stands for.
+#[must_use]
+pub fn find_field(fields: &Fields, name: &str) -> Option<usize> {
+    match find(fields.iter().map(|field| field.name().as_str()), name) {
+        Target::Column(at) => Some(at),
+        Target::Ambiguous | Target::Unneeded | Target::Extra => None,
+    }
+}
+
+fn open(file: &FileInfo) -> Result<(ParquetRecordBatchReaderBuilder<ParquetInput>, ParquetInput), Failure> {
+    let input = match &file.object {
+        Some(object) => Ok(ParquetInput::of_object(object)),
+        None => std::fs::File::open(&file.path).map(|local| ParquetInput::File(Arc::new(local))),
+    };
+    let input = input.map_err(|e| {
         Failure::Other(match e.kind() {
             std::io::ErrorKind::NotFound => {
                 Diagnostic::new(Code::PathNotFound, format!("file '{}' no longer exists", file.path.display()))
@@ -57,12 +68,12 @@ fn open(file: &FileInfo) -> Result<(ParquetRecordBatchReaderBuilder<Input>, Inpu
             _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{}': {e}", file.path.display())),
         })
     })?;
-    let metadata = int96::load(&input).map_err(|e| undecodable(&input, &e))?;
+    let metadata = int96::load(&input, ArrowReaderOptions::new()).map_err(|e| undecodable(&input, &e))?;
     Ok((ParquetRecordBatchReaderBuilder::new_with_metadata(input.clone(), metadata), input))
 }
 
 /// An error of the decoder means damage, unless it didn't get the bytes.
-fn undecodable(input: &Input, error: &dyn std::fmt::Display) -> Failure {
+fn undecodable(input: &ParquetInput, error: &dyn std::fmt::Display) -> Failure {
     input.failure().map_or_else(|| corrupt(error), Failure::Other)
 }
 
@@ -71,9 +82,9 @@ fn corrupt(error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// Reads one row group, or all in order.
-pub struct GroupReader {
+pub(crate) struct GroupReader {
     reader: ParquetRecordBatchReader,
-    input: Input,
+    input: ParquetInput,
     /// For each column of the schema: its index in the reader's batches.
     indexes: Vec<Option<usize>>,
     schema: SchemaRef,
@@ -165,55 +176,9 @@ impl GroupReader {
             };
         };
         let batch = batch.map_err(|e| undecodable(&self.input, &e))?;
-        self.decoded(&batch).map(Some).map_err(Failure::Other)
-    }
-
-    fn decoded(&mut self, batch: &RecordBatch) -> Result<Decoded, Diagnostic> {
-        let rows = batch.num_rows();
-        let mut bad: Vec<Option<(Code, String)>> = Vec::new();
-        let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.indexes.len());
-        for (field, index) in self.schema.fields().iter().zip(&self.indexes) {
-            let Some(index) = index else {
-                columns.push(new_null_array(field.data_type(), rows));
-                continue;
-            };
-            let (column, slots) = convert(batch.column(*index), field)
-                .map_err(|e| Diagnostic::internal(format!("file '{}', column '{}': {e}", self.origin, field.name())))?;
-            columns.push(column);
-            let Some(slots) = slots else { continue };
-            bad.resize(rows, None);
-            for (bad, slot) in bad.iter_mut().zip(slots).filter(|(bad, _)| bad.is_none()) {
-                *bad = why(field, slot);
-            }
-        }
-        let first = self.row;
-        self.row += rows as u64;
-        let lines: Vec<i64> = (0..rows as i64).map(|i| first as i64 + i).collect();
-        let (columns, lines, rejected, rows) = if bad.is_empty() {
-            (columns, lines, Vec::new(), rows)
-        } else {
-            let alive: BooleanArray = bad.iter().map(Option::is_none).collect::<Vec<_>>().into();
-            let names = batch.schema();
-            let raw = |row| {
-                let columns = names.fields().iter().map(AsRef::as_ref).zip(batch.columns());
-                row_json(columns, row, Rejected::RAW_BYTES_MAX)
-            };
-            let rejected = bad.iter().enumerate().filter_map(|(row, bad)| {
-                let (code, message) = bad.clone()?;
-                let position = Some(first + row as u64);
-                Some(Rejected { code, message, origin: self.origin.clone(), position, raw: raw(row) })
-            });
-            let rejected: Vec<_> = rejected.collect();
-            let kept = columns.iter().map(|c| filter(c, &alive)).collect::<std::result::Result<Vec<_>, _>>();
-            let kept = kept.map_err(|e| Diagnostic::internal(format!("file '{}': {e}", self.origin)))?;
-            let lines = lines.into_iter().zip(&bad).filter(|(_, bad)| bad.is_none()).map(|(line, _)| line).collect();
-            let rows = rows - rejected.len();
-            (kept, lines, rejected, rows)
-        };
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let rows = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
-            .map_err(|e| Diagnostic::internal(format!("file '{}': {e}", self.origin)))?;
-        Ok(Decoded { weights: Weights::Ones(rows.num_rows()), rows, lines, rejected })
+        let lines = (self.row as i64..).take(batch.num_rows()).collect();
+        self.row += batch.num_rows() as u64;
+        decode(&batch, &self.indexes, &self.schema, &self.origin, lines).map(Some).map_err(Failure::Other)
     }
 }
 
@@ -227,16 +192,6 @@ fn type_mismatch(origin: &str, found: &Field, field: &Field) -> Diagnostic {
         true => format!("declare the column as {given} and CAST it in the query"),
         false => "this type is not supported: remove the column from the table, or write it as another type".to_owned(),
     })
-}
-
-/// The reason to reject a row with this outcome, if any.
-fn why(field: &Field, slot: Slot) -> Option<(Code, String)> {
-    let name = field.name();
-    match slot {
-        Slot::Whole => None,
-        Slot::OutOfRange => Some((Code::FieldRange, format!("value of column '{name}' does not fit {}", sql_type(field)))),
-        Slot::Missing => Some((Code::MissingField, format!("column '{name}' is NULL, but declared NOT NULL"))),
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use ::parquet::data_type::{Int32Type, Int96, Int96Type};
 use ::parquet::file::writer::SerializedFileWriter;
 use ::parquet::schema::parser::parse_message_type;
-use arrow::array::{Array, AsArray, Decimal256Array, DictionaryArray, NullArray, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, Decimal256Array, DictionaryArray, NullArray, RecordBatch, StringArray};
 use arrow::datatypes::{Int8Type, Schema, TimeUnit, TimestampMicrosecondType, i256};
 
 use super::*;

@@ -1,0 +1,97 @@
+//! Reads the table's metadata once for all cores of a worker.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use tiderace_base::error::Result;
+
+use super::columns::bind;
+use super::origin::Origin;
+use super::position::Cursor;
+use super::scan::Scan;
+use super::step::{Step, View};
+use crate::table::{At, LogEntry, SnapshotRef, Version};
+
+/// How many commits are requested at once.
+const PAGE_COMMITS: usize = 16;
+/// A core that is further behind the others reads the commits again.
+const CACHED_COMMITS_MAX: usize = 64;
+
+#[derive(Default)]
+pub struct Log {
+    /// The newest snapshot to read up to, and when it was loaded.
+    head: Option<(View, Instant)>,
+    base: Weak<Step>,
+    /// Each with the version before it.
+    commits: VecDeque<(Option<Version>, LogEntry)>,
+}
+
+impl Log {
+    /// The step at `cursor`; `None` until it is committed.
+    pub fn step(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor) -> Result<Option<Arc<Step>>> {
+        if cursor.step == 0 {
+            return self.base(scan, origin).map(Some);
+        }
+        let head = self.head(scan, origin, cursor)?;
+        if head.snapshot.version() == cursor.after {
+            // The end of the history would otherwise hold the watermark forever.
+            return if cursor.is_history { Err(scan.changed("was rolled back after the job started")) } else { Ok(None) };
+        }
+        if self.commit_after(cursor.after).is_none() {
+            self.read_page(&head.snapshot, cursor.after)?;
+        }
+        let commit = self.commit_after(cursor.after).ok_or_else(|| scan.rolled_back())?;
+        Ok(Some(Arc::new(Step::of_commit(scan, head, commit)?)))
+    }
+
+    fn base(&mut self, scan: &Scan, origin: &Origin) -> Result<Arc<Step>> {
+        if let Some(step) = self.base.upgrade() {
+            return Ok(step);
+        }
+        let snapshot = pinned(scan, origin, origin.base)?;
+        let files = if origin.base.is_some() { snapshot.files()? } else { Vec::new() };
+        let step = Arc::new(Step::of_snapshot(scan, pinned_view(scan, origin, snapshot)?, origin.base, &files));
+        self.base = Arc::downgrade(&step);
+        Ok(step)
+    }
+
+    fn head(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor) -> Result<View> {
+        let head = match (&self.head, scan.options.monitor_interval) {
+            (Some((head, _)), None) => return Ok(head.clone()),
+            (Some((head, loaded)), Some(interval)) if loaded.elapsed() < interval || head.snapshot.version() != cursor.after => {
+                return Ok(head.clone());
+            }
+            (None, None) => pinned_view(scan, origin, pinned(scan, origin, origin.last)?)?,
+            (_, Some(_)) => view(scan, origin, origin.load(scan, At::Latest)?)?,
+        };
+        self.head = Some((head.clone(), Instant::now()));
+        Ok(head)
+    }
+
+    fn commit_after(&self, version: Option<Version>) -> Option<&LogEntry> {
+        self.commits.iter().find(|(before, _)| *before == version).map(|(_, commit)| commit)
+    }
+
+    fn read_page(&mut self, head: &SnapshotRef, mut after: Option<Version>) -> Result<()> {
+        for commit in head.commits_after(after, PAGE_COMMITS)? {
+            self.commits.push_front((after.replace(commit.version), commit));
+        }
+        self.commits.truncate(CACHED_COMMITS_MAX);
+        Ok(())
+    }
+}
+
+fn pinned(scan: &Scan, origin: &Origin, version: Option<Version>) -> Result<SnapshotRef> {
+    // If the version is gone because the table is a new one, say that.
+    origin.load(scan, version.map_or(At::Latest, At::Version)).or_else(|error| origin.load(scan, At::Latest).and(Err(error)))
+}
+
+/// Iceberg changes columns without a new snapshot, so those that the job started with may be newer than the snapshot's.
+fn pinned_view(scan: &Scan, origin: &Origin, snapshot: SnapshotRef) -> Result<View> {
+    view(scan, origin, snapshot).or_else(|_| view(scan, origin, origin.load(scan, At::Latest)?))
+}
+
+fn view(scan: &Scan, origin: &Origin, snapshot: SnapshotRef) -> Result<View> {
+    Ok(View { columns: bind(scan, &snapshot.layout().schema, &origin.columns)?, snapshot })
+}

@@ -1,0 +1,133 @@
+//! The source as the planner and the runtime see it.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::ids::CoreId;
+use tiderace_connect::connect::{
+    ConnectorStatus, CoreInit, JobRun, Position, Ring, ScanHints, Source, SourceReader, SourceRef, lookup,
+};
+use twox_hash::XxHash3_64;
+
+use super::lock;
+use super::options::CHANGELOG;
+use super::position::{Lanes, redistribute};
+use super::reader::Reader;
+use super::scan::Scan;
+use super::session::Session;
+use super::share::Share;
+
+pub struct LakeSource {
+    scan: Arc<Scan>,
+    session: Mutex<Arc<Session>>,
+}
+
+impl fmt::Debug for LakeSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LakeSource").field("table", &self.scan.table.name()).finish_non_exhaustive()
+    }
+}
+
+impl LakeSource {
+    pub fn shared(scan: Scan) -> Arc<Self> {
+        let scan = Arc::new(scan);
+        Arc::new(Self { session: Mutex::new(Session::new(&scan, None)), scan })
+    }
+
+    fn session(&self) -> Arc<Session> {
+        lock(&self.session).clone()
+    }
+}
+
+impl Source for LakeSource {
+    fn schema(&self) -> SchemaRef {
+        self.scan.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.scan.options.is_bounded()
+    }
+
+    fn is_append_only(&self) -> bool {
+        !self.scan.options.is_changelog
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn with_hints(&self, hints: &ScanHints) -> Result<Option<SourceRef>> {
+        if hints.has_watermark && !self.is_append_only() {
+            return Err(Diagnostic::new(Code::Unsupported, format!("'{CHANGELOG}' cannot be combined with a WATERMARK")).hint(
+                "a commit may change rows of any age: remove the WATERMARK, and group by a truncated time instead of a window",
+            ));
+        }
+        if hints.has_watermark && hints.time.is_none() && !self.is_bounded() {
+            return Err(Diagnostic::new(
+                Code::Unsupported,
+                "following commits requires a WATERMARK that is computed from the row alone",
+            )
+            .hint("subtract a fixed interval from the event time"));
+        }
+        Ok(Some(Self::shared(Scan { hints: hints.clone(), ..Scan::clone(&self.scan) })))
+    }
+
+    fn snapshot(&self) -> Result<Option<lookup::Snapshot>> {
+        let source = Self::shared(Scan::clone(&self.scan));
+        let version = XxHash3_64::oneshot(serde_json::json!(source.session().pin()?).to_string().as_bytes());
+        Ok(Some(lookup::Snapshot { version, source }))
+    }
+
+    fn has_immutable_snapshots(&self) -> bool {
+        true
+    }
+
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
+    fn redistribute(&self, positions: &[Position], cores: usize, _workers: usize) -> Result<Vec<Position>> {
+        Ok(redistribute(positions, cores))
+    }
+
+    fn check_positions(&self, positions: &[Position], _is_new_job: bool) -> Result<()> {
+        if let Some(lanes) = Lanes::restore(&self.scan, &redistribute(positions, 1)[0], CoreInit { core: CoreId(0), cores: 1 })?
+            && let Some(cursor) = lanes.cursor(&self.scan)
+        {
+            Share::load(&Session::new(&self.scan, None), &lanes, cursor, &mut 0)?;
+        }
+        Ok(())
+    }
+
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
+        self.session().take_messages()
+    }
+
+    fn receive_peer_message(&self, _from: usize, message: &[u8]) -> Result<()> {
+        self.session().receive(message)
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.scan.table.store().begin(run);
+        *lock(&self.session) = Session::new(&self.scan, Some(run));
+        Ok(())
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.session().status()
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        self.reopen(init, &Position::new())
+    }
+
+    fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(Reader::open(self.session(), init, position)?))
+    }
+}
