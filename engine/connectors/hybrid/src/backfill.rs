@@ -19,7 +19,7 @@ use crate::switch::{Boundary, Side};
 /// The split of all rows of the history.
 const ROWS: SplitId = SplitId(u32::MAX - 4);
 /// A split without rows, which keeps the watermark below all unread ones.
-const FLOOR: SplitId = SplitId(u32::MAX - 3);
+pub const FLOOR: SplitId = SplitId(u32::MAX - 3);
 /// In the order in which they must be finished: without the floor, the watermark would jump to the latest row.
 pub const SPLITS: [SplitId; 2] = [ROWS, FLOOR];
 
@@ -135,11 +135,14 @@ impl Backfill {
         let Run { table, barriers, progress, skips_bad_records, .. } = &*self.run;
         let (answer, events) = table.index.qualified(poll(&mut *indexer, rows_max))?;
         for event in events {
+            if let SourceEvent::SplitFinished(split) = event {
+                self.index.finish(split);
+            }
             let SourceEvent::Rows(mut batch) = event else { continue };
             progress.count(|counts| counts.indexed += records(&batch));
             let unplaced = self.index.add(&batch, &table.switch)?;
             // Under other policies, the second pass reports them.
-            if !skips_bad_records && self.index.summary.bad_records > 0 {
+            if !skips_bad_records && batch.rejected.len() + unplaced.len() > 0 {
                 table.reject(&mut batch, &unplaced, &*self.reader);
                 let rows = RecordBatch::new_empty(table.schema.clone());
                 out.push(SourceEvent::Rows(SourceBatch { split: ROWS, rows, weights: Weights::Ones(0), ..batch }));
@@ -153,7 +156,7 @@ impl Backfill {
         }
         self.reader.read_in_order(&|split| self.index.unread.least_us_of(split));
         if barriers.boundary(&table.switch)?.is_none() {
-            barriers.report(Report::Indexed(std::mem::take(&mut self.index.summary)));
+            barriers.report(Report::Indexed(self.index.take_summary()));
         }
         Ok(SourcePoll::More)
     }

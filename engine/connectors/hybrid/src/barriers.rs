@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
 use crate::lock;
+use crate::skipped::{CoreCounts, Skipped};
 use crate::summary::Summary;
 use crate::switch::{Boundary, Switch};
 
 /// How long a poll waits for a report. Epochs and the live source don't announce their progress.
 const WAIT: Duration = Duration::from_millis(10);
 
-/// Each is sent at most once in a run: the first by a worker, the others by a core.
+/// All but the last are sent at most once in a run: the first by a worker, the others by a core.
 #[derive(Serialize, Deserialize)]
 pub enum Report {
     /// What the checkpoint has. Other workers' parts of it may have been cut just before they learned the same.
@@ -25,6 +26,8 @@ pub enum Report {
     Checked { has_unlisted: bool },
     /// The core's share of the history belongs to this epoch or earlier ones.
     Finished { epoch: u64 },
+    /// Replaces the core's previous counts.
+    Skipped(CoreCounts),
 }
 
 #[derive(Default)]
@@ -45,21 +48,28 @@ pub struct Barriers {
     peers: Vec<usize>,
     state: Mutex<State>,
     changed: Condvar,
+    pub skipped: Mutex<Skipped>,
 }
 
 impl Barriers {
     pub fn new(run: &JobRun) -> Self {
         let peers = (0..run.workers()).filter(|worker| *worker != run.worker()).collect();
-        Self { cores: run.cores, peers, state: Mutex::default(), changed: Condvar::new() }
+        Self { cores: run.cores, peers, state: Mutex::default(), changed: Condvar::new(), skipped: Mutex::default() }
     }
 
     pub fn report(&self, report: Report) {
-        let message = serde_json::json!(report).to_string().into_bytes();
-        lock(&self.state).outbox.extend(self.peers.iter().map(|peer| (*peer, message.clone())));
+        self.send(&report);
         self.apply(report);
     }
 
+    fn send(&self, report: &Report) {
+        let message = serde_json::json!(report).to_string().into_bytes();
+        lock(&self.state).outbox.extend(self.peers.iter().map(|peer| (*peer, message.clone())));
+    }
+
     pub fn take_messages(&self) -> Vec<(usize, Vec<u8>)> {
+        let unsent = lock(&self.skipped).take_unsent();
+        unsent.into_iter().for_each(|counts| self.send(&Report::Skipped(counts)));
         std::mem::take(&mut lock(&self.state).outbox)
     }
 
@@ -87,6 +97,7 @@ impl Barriers {
                 state.last_epoch = state.last_epoch.max(epoch);
                 state.finished += 1;
             }
+            Report::Skipped(counts) => lock(&self.skipped).set(counts),
         }
         self.changed.notify_all();
     }
@@ -108,6 +119,11 @@ impl Barriers {
     pub fn has_unlisted(&self) -> Option<bool> {
         let state = lock(&self.state);
         if state.has_switched { Some(true) } else { (state.checked == self.cores).then_some(state.has_unlisted) }
+    }
+
+    /// Whether counts of skipped rows have yet to pass between workers. Within one worker, the last core to finish sees them all.
+    pub fn awaits_counts(&self) -> bool {
+        !self.peers.is_empty() && !lock(&self.skipped).is_final(self.cores)
     }
 
     /// Whether the whole history precedes `epoch`.

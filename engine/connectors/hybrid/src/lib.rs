@@ -10,15 +10,17 @@
 
 mod backfill;
 mod barriers;
-mod columns;
 mod index;
+mod live;
 mod nested;
 mod options;
+mod overlap;
 mod plan;
 mod position;
 mod progress;
 mod reader;
 mod run;
+mod skipped;
 mod source;
 mod summary;
 mod switch;

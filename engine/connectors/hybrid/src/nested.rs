@@ -65,9 +65,9 @@ impl NestedPlanner<'_> {
         options.finish(&options_of(options)).map_err(|mut errors| errors.remove(0))?;
         if let Some(reason) = self.obstacle(&*source) {
             let message = format!("source '{}' (connector '{}') {reason}", self.name, spec.name);
-            return Err(Diagnostic::new(Code::Unsupported, message)
-                .at(options.span("connector"))
-                .hint("a hybrid table reads files that aren't watched, then a Kafka topic, and both may only insert rows"));
+            return Err(Diagnostic::new(Code::Unsupported, message).at(options.span("connector")).hint(
+                "a hybrid table reads a snapshot or files that aren't watched, then a Kafka topic, and both may only insert rows",
+            ));
         }
         source.as_continuation().map_or(Ok(()), |live| live.check_options(options, !self.switch.offset_columns().is_empty()))?;
         Ok((source, spec.name))
@@ -139,10 +139,7 @@ fn connector(options: &Options) -> Result<&'static ConnectorSpec> {
         return Err(options.invalid(key, "cannot be a SECRET because it affects the plan"));
     }
     let (name, all) = (options.required("connector")?, options.connectors());
-    let Some(connector) = all.connector(name) else {
-        let error = Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{name}'")).at(options.span("connector"));
-        return Err(error.hint(format!("available: {}", Vec::from_iter(all.specs().map(|spec| spec.name)).join(", "))));
-    };
+    let connector = all.require(name).map_err(|error| error.at(options.span("connector")))?;
     if connector.gives_upserts(options) || connector.composite_planner().is_some() {
         return Err(options.invalid("connector", format!("cannot be '{name}' in a hybrid table")));
     }

@@ -7,76 +7,17 @@ use std::time::Duration;
 use serde_json::Value;
 use tiderace_base::ids::SplitId;
 
-use crate::backfill::{Backfill, Polls, SPLITS};
-use crate::connect::composite::Continuation;
+use crate::backfill::{Backfill, Polls};
 use crate::connect::{CoreInit, EventTime, Position, SourceEvent, SourcePoll, SourceReader};
 use crate::error::Result;
-use crate::position::{Phase, unpack};
-use crate::progress::Activity;
+use crate::live::Live;
+use crate::position::{Phase, skipped, unpack};
 use crate::run::Run;
-use crate::switch::{Boundary, Side};
+use crate::switch::Boundary;
 
 enum Input {
     History(Backfill),
     Live(Live),
-}
-
-struct Live {
-    reader: Box<dyn SourceReader>,
-    boundary: Arc<Boundary>,
-    /// Whether the position has this phase.
-    is_stored: bool,
-    /// Yet to be reported.
-    times: Vec<(SplitId, EventTime)>,
-    /// The polls and bytes of the history in this run.
-    polls_before: u64,
-    bytes_before: u64,
-}
-
-impl Live {
-    fn open(run: &Run, init: CoreInit, boundary: Arc<Boundary>, stored: Option<Position>) -> Result<Self> {
-        let live = &run.table.live;
-        let reader = live.qualified(match &stored {
-            Some(position) => live.source.reopen(init, position),
-            None => live.source.open(init),
-        })?;
-        run.progress.note(&run.table.name, Activity::Live);
-        Ok(Self { reader, boundary, is_stored: false, times: Vec::new(), polls_before: 0, bytes_before: 0 })
-    }
-
-    fn poll(&mut self, run: &Run, rows_max: usize, polls: Polls, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
-        self.reader.acknowledge(polls.taken.saturating_sub(self.polls_before), polls.epoch);
-        let mut events = Vec::new();
-        let answer = run.table.live.qualified(self.reader.poll(rows_max, &mut events))?;
-        for event in events {
-            out.extend(match event {
-                SourceEvent::Rows(batch) => run.select(batch, Side::Live, &self.boundary, &*self.reader)?.map(SourceEvent::Rows),
-                SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => Some(event),
-            });
-        }
-        // Its first poll has opened the splits that hold the watermark from now on.
-        if polls.current == self.polls_before + 1 {
-            self.times = run.table.ask_live(|live| Ok(self.watermarks_of_history(live, out)))?;
-            if self.polls_before > 0 {
-                out.extend(SPLITS.map(SourceEvent::SplitFinished));
-            }
-        }
-        Ok(answer)
-    }
-
-    /// Without them, a quiet partition would hold the watermark at the slowest one's history instead of at its own.
-    fn watermarks_of_history(&self, live: &dyn Continuation, events: &[SourceEvent]) -> Vec<(SplitId, EventTime)> {
-        let mut open = BTreeSet::new();
-        for event in events {
-            match event {
-                SourceEvent::SplitOpened(split) => _ = open.insert(*split),
-                SourceEvent::SplitFinished(split) => _ = open.remove(split),
-                SourceEvent::Rows(_) => {}
-            }
-        }
-        let reached = |split| self.boundary.partitions_us.get(&live.partition_of(split)?).copied().map(EventTime::Reached);
-        open.into_iter().filter_map(|split| Some((split, reached(split)?))).collect()
-    }
 }
 
 pub struct Reader {
@@ -92,12 +33,14 @@ pub struct Reader {
 
 impl Reader {
     pub fn open(run: Arc<Run>, init: CoreInit, position: Option<&Position>) -> Result<Self> {
-        let (phase, mut stored) = unpack(position.map_or(&[], std::slice::from_ref))?;
+        let positions = position.map_or(&[][..], std::slice::from_ref);
+        let (phase, mut stored) = unpack(positions)?;
         let stored = stored.pop();
         let history_keys = stored.iter().filter(|_| !phase.is_live()).flat_map(Position::keys).copied().collect();
         let input = match &run.restored {
             Phase::Live(boundary) => {
-                Input::Live(Live::open(&run, init, Arc::new(boundary.clone()), stored.filter(|_| phase.is_live()))?)
+                let stored = stored.filter(|_| phase.is_live());
+                Input::Live(Live::open(&run, init, Arc::new(boundary.clone()), stored, skipped(positions)?)?)
             }
             Phase::Indexing | Phase::History(_) => Input::History(Backfill::open(&run, init, stored)?),
         };
@@ -107,8 +50,9 @@ impl Reader {
     fn switch_if_due(&mut self) -> Result<()> {
         let Input::History(history) = &self.input else { return Ok(()) };
         let Some(boundary) = history.finished() else { return Ok(()) };
-        let live = Live::open(&self.run, self.init, boundary, None)?;
-        self.input = Input::Live(Live { polls_before: self.polls.current, bytes_before: history.bytes_read(), ..live });
+        let mut live = Live::open(&self.run, self.init, boundary, None, None)?;
+        (live.polls_before, live.bytes_before) = (self.polls.current, history.bytes_read());
+        self.input = Input::Live(live);
         if self.has_watermark {
             self.manage_idleness(self.idle_timeout);
         } else {
@@ -166,7 +110,7 @@ impl SourceReader for Reader {
                     changed.extend(std::mem::take(&mut self.history_keys).into_iter().map(|key| (key, Value::Null)));
                     changed.push(Phase::Live(Boundary::clone(&live.boundary)).entry());
                 }
-                live.reader.position(changed);
+                live.position(changed);
             }
         }
     }

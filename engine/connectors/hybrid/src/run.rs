@@ -6,8 +6,8 @@ use arrow::datatypes::SchemaRef;
 use tiderace_base::batch::Weights;
 
 use crate::barriers::Barriers;
-use crate::columns::project;
 use crate::connect::composite::Continuation;
+use crate::connect::row_times::project;
 use crate::connect::{SourceBatch, SourceReader};
 use crate::error::{Diagnostic, Result};
 use crate::nested::Nested;

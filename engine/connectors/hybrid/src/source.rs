@@ -11,7 +11,7 @@ use crate::connect::{ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, 
 use crate::error::{Code, Diagnostic, Result};
 use crate::lock;
 use crate::nested::Nested;
-use crate::position::{Phase, unpack};
+use crate::position::{Phase, SKIPPED_KEY, skipped, unpack};
 use crate::progress::Progress;
 use crate::reader::Reader;
 use crate::run::{Run, Table};
@@ -86,10 +86,12 @@ impl Source for HybridSource {
     }
 
     fn redistribute(&self, positions: &[Position], cores: usize, workers: usize) -> Result<Vec<Position>> {
+        let skipped = skipped(positions)?;
         let (phase, positions) = unpack(positions)?;
         let nested = self.nested_of(&phase);
         let mut dealt = nested.qualified(nested.source.redistribute(&positions, cores, workers))?;
         dealt.iter_mut().for_each(|position| position.extend([phase.entry()]));
+        dealt[0].extend(skipped.map(|rows| (SKIPPED_KEY, serde_json::json!(rows))));
         Ok(dealt)
     }
 

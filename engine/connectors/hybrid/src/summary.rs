@@ -8,6 +8,7 @@ use twox_hash::XxHash3_64;
 use crate::connect::composite::SwitchPoint;
 use crate::error::{Code, Diagnostic, Result};
 use crate::options::ON_GAP;
+use crate::overlap::{Coverage, RowCounts};
 use crate::switch::{Boundary, Rule, Switch};
 
 /// Some rows of one partition.
@@ -54,9 +55,13 @@ pub struct Summary {
     /// For a switch by offsets.
     pub partitions: BTreeMap<i32, Span>,
     pub bad_records: u64,
-    /// For a switch by time: the greatest watermark, and [`Boundary::latest_us`].
+    /// The bad records whose partition is known.
+    pub bad_by_partition: BTreeMap<i32, u64>,
+    /// For a switch by time: the greatest watermark, [`Boundary::latest_us`] and the [`Coverage`].
     pub watermark_us: Option<i64>,
     pub latest_us: Option<i64>,
+    pub earliest_us: Option<i64>,
+    pub rows: RowCounts,
 }
 
 impl Summary {
@@ -69,6 +74,32 @@ impl Summary {
         self.bad_records += other.bad_records;
         self.watermark_us = self.watermark_us.max(other.watermark_us);
         self.latest_us = self.latest_us.max(other.latest_us);
+        self.earliest_us = self.earliest_us.into_iter().chain(other.earliest_us).min();
+        self.rows.merge(&other.rows);
+        other.bad_by_partition.iter().for_each(|(partition, records)| self.assign(*partition, *records));
+    }
+
+    /// Notes the partition of some bad records.
+    pub fn assign(&mut self, partition: i32, records: u64) {
+        *self.bad_by_partition.entry(partition).or_default() += records;
+    }
+
+    /// Call it on the summary of one split. Its unreadable records belong to its only partition, or else to the holes between
+    /// its own offsets, if they explain them all.
+    pub fn assign_unreadable(&mut self) {
+        let unreadable = self.bad_records - self.bad_by_partition.values().sum::<u64>();
+        let holes = Vec::from_iter(self.unexplained());
+        if let [(partition, _)] = holes[..] {
+            self.assign(partition, unreadable);
+        } else if holes.iter().map(|(_, offsets)| *offsets).fold(0, u64::saturating_add) <= unreadable {
+            holes.into_iter().for_each(|(partition, offsets)| self.assign(partition, offsets));
+        }
+    }
+
+    /// For each partition, how many more offsets it lacks than it has bad records.
+    fn unexplained(&self) -> impl Iterator<Item = (i32, u64)> {
+        let bad = |partition: i32| self.bad_by_partition.get(&partition).copied().unwrap_or(0);
+        self.partitions.iter().map(move |(partition, span)| (*partition, span.missing().saturating_sub(bad(*partition))))
     }
 
     /// Call it on the summary of the whole history.
@@ -86,10 +117,11 @@ impl Summary {
         };
         let partitions_us =
             self.partitions.iter().filter_map(|(partition, span)| Some((*partition, span.watermark_us?))).collect();
-        Ok(Boundary { point, partitions_us, watermark_us: watermark_us.unwrap_or(i64::MIN), latest_us: self.latest_us })
+        let coverage =
+            self.earliest_us.map(|earliest_us| Coverage { earliest_us, rows: self.rows.clone(), bad_records: self.bad_records });
+        Ok(Boundary { point, coverage, partitions_us, watermark_us: watermark_us.unwrap_or(i64::MIN), latest_us: self.latest_us })
     }
 
-    /// Each bad record may account for one missing offset.
     fn check_gaps(&self) -> Result<()> {
         if let Some((partition, _)) = self.partitions.iter().find(|(_, span)| span.has_duplicates()) {
             let message = format!("the history repeats offsets of partition {partition}, and may lack others");
@@ -98,13 +130,12 @@ impl Summary {
                  '{ON_GAP}' = 'ignore'"
             )));
         }
-        let missing = self.partitions.values().map(Span::missing).fold(0, u64::saturating_add);
-        let worst = self.partitions.iter().max_by_key(|(_, span)| span.missing()).filter(|_| missing > self.bad_records);
-        let Some((partition, span @ Span { first, last, .. })) = worst else { return Ok(()) };
+        let Some((partition, 1..)) = self.unexplained().max_by_key(|(_, offsets)| *offsets) else { return Ok(()) };
+        let span @ Span { first, last, .. } = self.partitions[&partition];
         let message = format!("the history lacks {} offsets of partition {partition} between {first} and {last}", span.missing());
         Err(Diagnostic::new(Code::RecordsGone, message).hint(format!(
             "if files are missing or were still being published, start with a new checkpoint directory once they are there; if the \
-             topic has transactions or is compacted, so that not every offset is a row, set '{ON_GAP}' = 'ignore'"
+             topic has transactions or is compacted, or these offsets are skipped bad records, set '{ON_GAP}' = 'ignore'"
         )))
     }
 }

@@ -9,11 +9,12 @@ use arrow::json::LineDelimitedWriter;
 use serde::{Deserialize, Serialize};
 use tiderace_connect::format::scalar::parse_timestamp;
 
-use crate::columns::event_times;
 use crate::connect::composite::{Declaration, SwitchPoint, TimeExprs};
+use crate::connect::row_times::event_times;
 use crate::connect::{Options, Rejected};
 use crate::error::{Code, Diagnostic, Result};
 use crate::options::{GAP_POLICIES, OFFSET_COLUMNS, ON_GAP, TIMESTAMP, pair};
+use crate::overlap::{Coverage, incomplete};
 
 /// The live source's metadata keys for the offset columns.
 pub const OFFSET_METADATA: [&str; 2] = ["partition", "offset"];
@@ -34,6 +35,8 @@ pub struct Boundary {
     pub partitions_us: BTreeMap<i32, i64>,
     /// The history's greatest event time before [`SwitchPoint::Time`], µs.
     pub latest_us: Option<i64>,
+    /// For [`SwitchPoint::Time`]. Checkpoints of earlier versions lack it.
+    pub coverage: Option<Coverage>,
 }
 
 #[derive(Debug)]
@@ -140,6 +143,11 @@ impl Offsets {
         ))
     }
 
+    /// A row's partition, if it is valid.
+    pub fn partition(&self, row: usize) -> Option<i32> {
+        self.0.is_valid(row).then(|| self.0.value(row)).filter(|partition| *partition >= 0)
+    }
+
     /// Each row's partition and offset, if they are valid.
     pub fn iter(&self) -> impl Iterator<Item = Option<(i32, i64)>> {
         let is_valid = |(partition, offset): &(i32, i64)| *partition >= 0 && (0..i64::MAX).contains(offset);
@@ -176,9 +184,5 @@ fn timestamp(options: &Options, declaration: &Declaration) -> Result<Option<i64>
 }
 
 fn ends_early() -> Diagnostic {
-    let message = format!("the history is incomplete: the topic has rows between the history's last one and '{TIMESTAMP}'");
-    Diagnostic::new(Code::RecordsGone, message).hint(format!(
-        "choose a time up to which the history is complete, empty the job's targets, and start with a new checkpoint directory; if \
-         the history leaves these rows out on purpose, set '{ON_GAP}' = 'ignore'"
-    ))
+    incomplete(format!("the history is incomplete: the topic has rows between the history's last one and '{TIMESTAMP}'"))
 }

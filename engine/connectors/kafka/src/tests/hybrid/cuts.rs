@@ -84,3 +84,11 @@ fn cores_that_were_in_different_phases_resume_together() {
         assert_eq!(numbers, Vec::from_iter(0..200));
     }
 }
+
+#[test]
+#[should_panic(expected = "the history lacks at least 1 of")]
+fn workers_add_up_their_skipped_rows_before_a_bounded_topic_ends() {
+    let archive = Archive::new("cuts-hole", 30);
+    archive.store((0..30).filter(|n| *n != 7));
+    read_until("the end", &(archive.table(&[&by_time(80_000), TO_END]) + WINDOWS), &mut vec![Position::new(); 3], 3);
+}

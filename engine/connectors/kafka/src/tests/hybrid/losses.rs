@@ -52,11 +52,61 @@ fn an_incomplete_history_or_that_of_another_topic_is_refused() {
     archive.store((0..60).filter(|n| ![31, 34].contains(n)));
     assert_fails(count(&archive, &[BY_OFFSETS]), "lacks 2 offsets of partition 1 between 0 and 19");
     assert_eq!(count(&archive, &[BY_OFFSETS, ignore]).unwrap(), ["88"]);
-    assert_fails(count(&archive, &[&by_time(61)]), "the history is incomplete");
+    assert_fails(count(&archive, &[&by_time(60)]), "the history lacks at least");
+    assert_eq!(count(&archive, &[&by_time(31)]).unwrap(), ["90"]);
+    assert_fails(count(&archive, &[&by_time(32)]), "the history is incomplete");
     assert_eq!(count(&archive, &[&by_time(61), ignore]).unwrap(), ["87"]);
     assert_fails(count(&archive, &["'switch.offset-columns' = 'off,part'", ignore]), "has only 3 partitions");
     archive.store([28, 37]);
     assert_fails(count(&archive, &[BY_OFFSETS]), "repeats offsets of partition 1");
     archive.store(60..91);
     assert_fails(count(&archive, &[BY_OFFSETS, ignore]), "has offset 30 of partition hybrid-gaps/0, which ends at 30");
+}
+
+#[test]
+fn a_history_and_a_topic_may_reach_back_to_different_times() {
+    let archive = Archive::new("reach", 90);
+    archive.store(15..60);
+    assert_eq!(count(&archive, &[&by_time(60)]).unwrap(), ["75"]);
+    archive.expire(30);
+    assert_eq!(count(&archive, &[&by_time(60)]).unwrap(), ["75"]);
+}
+
+#[test]
+fn skipped_rows_are_counted_once_across_restarts_and_cores() {
+    // So far from the switch, all these rows share an interval, and only their sum is too high.
+    let archive = Archive::new("recount", 0);
+    archive.store((0..30).filter(|n| *n != 7));
+    let sql = archive.table(&[&by_time(80_000)]) + WINDOWS;
+    for (cores, numbers) in [(3, 0..12), (3, 12..20), (2, 20..29)] {
+        archive.send(numbers.clone());
+        let pipeline = archive.kept(&sql).cores(cores).start().unwrap();
+        until(|| status(&pipeline, "t").counts.contains(&("before_switch", numbers.clone().count() as u64)));
+        pipeline.stop().unwrap();
+    }
+    archive.send(29..30);
+    assert_fails(finished(archive.kept(&sql).cores(1)), "the history lacks at least 1 of");
+}
+
+#[test]
+fn a_bad_record_excuses_only_an_offset_that_it_can_have() {
+    let archive = Archive::new("excuses", 10);
+    let sql = archive.table(&[BY_OFFSETS, TO_END, "on_error = 'skip'"]).replace("parquet", "csv") + WINDOWS;
+    // All lack the row 4,1,1.
+    for (files, is_excused) in [
+        (["0,0,0\nbad\n3,0,1\n", "1,1,0\n7,1,2\n"], false),
+        (["0,0,0\n1,1,0\n3,0,\n7,1,2\n", "2,2,0\n"], false),
+        (["0,0,0\n1,1,0\nbad\n", "7,1,2\n"], false),
+        (["0,0,0\n1,1,0\nbad\n7,1,2\n", "2,2,0\n"], true),
+        (["1,1,0\nbad\n", "0,0,0\n7,1,2\n"], true),
+        (["0,0,0\n4,1,\n", "1,1,0\n7,1,2\n"], true),
+    ] {
+        for (name, text) in ["a.csv", "b.csv"].iter().zip(files) {
+            std::fs::write(archive.folder().join(name), text).unwrap();
+        }
+        match finished(hybrid(&sql)) {
+            result if is_excused => assert_eq!(view(&result.unwrap()), ["0 9 41"]),
+            result => assert_fails(result, "lacks 1 offsets of partition 1"),
+        }
+    }
 }
