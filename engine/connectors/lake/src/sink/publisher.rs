@@ -1,10 +1,11 @@
 //! Worker 0's part of a sink: commits the pieces of all workers, and removes those that no checkpoint names.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tiderace_base::error::Result;
+use tiderace_base::error::{Diagnostic, Result};
 use tiderace_connect::connect::{JobRun, RunCheckpoints};
 
 use super::declared::Declared;
@@ -35,7 +36,8 @@ impl Publisher {
         Self { stamps: Stamps::of(&declared, run), declared, committer, marker_key, resumed, marker_max: AtomicU64::new(resumed) }
     }
 
-    pub fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
+    /// `run` is the number of the current run.
+    pub fn commit(&self, run: u64, version: u64, pieces: &[String]) -> Result<()> {
         if pieces.is_empty() {
             return Ok(());
         }
@@ -43,7 +45,9 @@ impl Publisher {
         if !owns_all(&self.marker_key, &*snapshot, pieces) {
             return Err(self.declared.replaced());
         }
-        check_marker(&self.declared, snapshot.marker(&self.marker_key)?, self.marker_max.fetch_max(version, Ordering::Relaxed))?;
+        let previous = self.marker_max.fetch_max(version, Ordering::Relaxed);
+        check_marker(&self.declared, snapshot.marker(&self.marker_key)?, previous)?;
+        check_versions(pieces, run, previous + 1..=version)?;
         let marker = Marker { key: self.marker_key.clone(), version };
         self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))
     }
@@ -123,6 +127,15 @@ impl Publisher {
         if let Err(error) = result {
             tracing::warn!(sink = self.declared.name, code = %error.code, "cannot remove unused files: {}", error.message);
         }
+    }
+}
+
+/// Writers count checkpoints themselves. A piece with too low a number would be skipped, and one with too high a number deleted.
+fn check_versions(pieces: &[String], run: u64, due: RangeInclusive<u64>) -> Result<()> {
+    let is_misnumbered = |origin: Origin| origin.run == run && !due.contains(&origin.version);
+    match pieces.iter().find(|piece| Origin::of(piece).is_some_and(is_misnumbered)) {
+        Some(piece) => Err(Diagnostic::internal(format!("'{piece}' does not belong to checkpoints {due:?}"))),
+        None => Ok(()),
     }
 }
 

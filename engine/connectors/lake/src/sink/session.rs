@@ -118,7 +118,7 @@ impl Session {
 
     pub fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
         match &self.publisher {
-            Some(publisher) => publisher.commit(version, pieces),
+            Some(publisher) => publisher.commit(self.run.load(Ordering::Relaxed), version, pieces),
             None if pieces.is_empty() => Ok(()),
             None => Err(Diagnostic::internal("only worker 0 can commit to a lake table")),
         }

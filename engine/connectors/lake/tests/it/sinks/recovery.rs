@@ -131,6 +131,8 @@ fn only_files_that_no_checkpoint_can_name_are_removed() {
         current.commit_version(3, &[held, new]).unwrap();
         neighbour.commit_version(3, &foreign).unwrap();
         assert_fails(replaced.commit_version(3, &prepare(&replaced, [-4])), "TR-3274", "runs twice");
+        // A writer that is opened late counts from the wrong checkpoint.
+        assert_eq!(current.commit_version(4, &prepare(&current, [-5])).unwrap_err().code, Code::Internal);
         assert_eq!((read_numbers(&lake), commits_with_rows(&lake)), (vec![1, 2, 3, 10, 11, 12], 3));
     }
 }
