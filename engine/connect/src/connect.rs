@@ -22,13 +22,18 @@ pub use crate::outbox;
 #[doc(hidden)]
 pub use crate::s3;
 pub use crate::table::connectors::{Connector, Connectors, UNCHANGED, UPSERT_KEY};
+pub use crate::table::description::{Describe, TableDescription};
 pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};
 pub use crate::table::secrets::Secrets;
 pub use crate::table::table_options;
 #[doc(hidden)]
 pub use crate::traits::composite;
+#[doc(hidden)]
+pub use crate::traits::hints::ScanHints;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
+#[doc(hidden)]
+pub use crate::traits::row_times;
 pub use crate::traits::run::{ConnectorStatus, FileMirror, Generation, JobRun, RunCheckpoints, RunFlags, Slot};
 pub use crate::traits::sink::{ChangelogMode, Changes, DirectWriter, LOCAL_TIME_ZONE, Sink, SinkRef, SinkWriter};
 pub use crate::traits::source::{

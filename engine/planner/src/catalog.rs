@@ -15,6 +15,7 @@ use crate::parse::ast::{ColumnKind, CreateTable, CreateView, DropKind, DropObjec
 use crate::parse::keyword::closest as closest_name;
 use crate::parse::tokens::span_of;
 use crate::parse::{names, types};
+use crate::settings::roles::is_http_header;
 
 /// The maximum number of relations that a job may define.
 pub const RELATIONS_MAX: usize = 10_000;
@@ -367,7 +368,7 @@ impl Catalog {
         let [one] = name.0.as_slice() else {
             return Err(Diagnostic::new(
                 Code::Unsupported,
-                format!("`{name}` names a catalog or database, which is not supported"),
+                format!("`{name}` is a qualified name, which only the planner resolves"),
             )
             .at(names::span(name))
             .hint(format!("write {}", names::last(name))));
@@ -548,6 +549,7 @@ fn is_secret(key: &str) -> bool {
     ["password", "secret", "token", "credential", "access.key", "access-key", "sasl.jaas"]
         .iter()
         .any(|part| key.to_ascii_lowercase().contains(part))
+        || is_http_header(key)
 }
 
 fn show_create(table: &TableDef) -> String {

@@ -14,6 +14,7 @@
 //! | `diagnostics` | translates and locates errors; records the trace |
 //! | `normalize` | **stage 2**: one form for each construct; rejects unsupported clauses |
 //! | `settings` | `SET`, editions, plan versions, the definition that checkpoints store |
+//! | `qualify` | catalogs, qualified names and OPTIONS hints to plain tables |
 //! | `catalog` | tables, views and sinks by name |
 //! | `expr` | helpers for logical expressions and plans |
 //! | `workarounds` | faults of DataFusion, each with a test that fails once it is fixed |
@@ -50,6 +51,7 @@ mod normalize;
 mod optimize;
 mod parse;
 pub mod plan;
+mod qualify;
 mod settings;
 pub mod sql;
 mod stream;

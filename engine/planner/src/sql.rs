@@ -8,3 +8,5 @@ pub use crate::parse::keyword::closest as closest_name;
 pub use crate::parse::script::Partial;
 pub use crate::parse::tokens::{span_of, span_of_node};
 pub use crate::parse::{SCRIPT_BYTES_MAX, ast, interval, names, types, window};
+#[doc(hidden)]
+pub use crate::settings::text::options_hints;

@@ -61,9 +61,9 @@ pub(crate) enum Command {
     #[command(after_help = help::QUERY)]
     Query(QueryArgs),
 
-    /// Infer a CREATE TABLE statement from a file
+    /// Print the CREATE TABLE statement for a file or for a Delta or Iceberg table
     #[command(after_help = help::SCHEMA)]
-    Schema(SchemaArgs),
+    Schema(SchemaCommand),
 
     /// Check a job for errors without running it
     #[command(after_help = help::CHECK)]
@@ -329,6 +329,26 @@ pub struct SchemaArgs {
     /// Scan whole files instead of sampling their first rows
     #[arg(long)]
     pub all: bool,
+}
+
+/// All arguments of `schema`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SchemaCommand {
+    /// What to describe.
+    #[command(flatten)]
+    pub table: SchemaArgs,
+
+    /// Take FILE as catalog.database.table, and look it up in an Iceberg catalog that this job creates
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["name", "all"])]
+    pub job: Option<PathBuf>,
+
+    /// Set the value of ${NAME} in the job's SQL (may be repeated)
+    #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", value_parser = variable, requires = "job")]
+    pub variables: Vec<(String, String)>,
+
+    /// Directory with one file for each SECRET 'name' in the job's SQL
+    #[arg(long, value_name = "DIR", requires = "job")]
+    pub secrets: Option<PathBuf>,
 }
 
 /// Arguments of `check`.

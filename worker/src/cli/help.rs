@@ -71,7 +71,9 @@ supported. Run `tiderace` without arguments for an interactive shell.";
 pub(super) const SCHEMA: &str = "\
 Examples:
   tiderace schema events.jsonl.gz
-  tiderace schema 'data/dt=*/*.parquet' --name bids > job.sql";
+  tiderace schema 'data/dt=*/*.parquet' --name bids > job.sql
+  tiderace schema s3://lake/orders
+  tiderace schema lake.sales.orders --job job.sql";
 
 pub(super) const CHECK: &str = "\
 Examples:

@@ -57,7 +57,7 @@ impl Console {
             Command::Run(arguments) => run::run(self, &arguments),
             Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
-            Command::Schema(arguments) => query::schema(self, &arguments),
+            Command::Schema(arguments) => query::schema::run(self, &arguments),
             Command::Check(arguments) => self.check(&arguments),
             Command::Explain(arguments) => self.explain(&arguments),
             Command::Diff(arguments) => diff::run(self, &arguments),

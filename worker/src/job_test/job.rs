@@ -140,7 +140,7 @@ pub(super) fn given_columns(table: &JobTable) -> (SchemaRef, Vec<String>) {
 /// References in a job's text that a test doesn't have to supply.
 #[derive(Default)]
 struct Unneeded {
-    /// Variables in options of tables.
+    /// Variables in options of tables, catalogs and hints.
     variables: Vec<(String, Span)>,
     secrets: Vec<String>,
 }
@@ -156,7 +156,9 @@ impl Unneeded {
         let mut all = variables.clone();
         all.extend(unbound.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
         let script = sql::parse_partial(text, &all).script;
-        let options: Vec<&Options> = script.statements.iter().filter_map(|statement| options_of(&statement.kind)).collect();
+        let hints = sql::options_hints(text);
+        let options: Vec<&Options> =
+            script.statements.iter().filter_map(|statement| options_of(&statement.kind)).chain(&hints).collect();
         let spans: Vec<Span> =
             options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.span(key))).collect();
         let is_in_option = |span: &Span| spans.iter().any(|option| option.start <= span.start && span.end <= option.end);

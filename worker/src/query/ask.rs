@@ -69,7 +69,7 @@ impl<'c> Asker<'c> {
         })?;
         Ok(Self {
             console,
-            session,
+            session: session.with_connectors(crate::job::connectors::all()),
             interrupt,
             events: Events::collect(Secrets::default()),
             format: AnswerFormat::Table,

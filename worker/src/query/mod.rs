@@ -10,6 +10,7 @@ mod grid;
 mod interrupt;
 mod output;
 mod pager;
+pub(crate) mod schema;
 mod shell;
 mod stdin;
 mod target;
@@ -19,7 +20,6 @@ mod words;
 use std::io::IsTerminal;
 
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::infer::{self, Given};
 use tiderace_engine::plan::batch::BatchSession;
 
 use self::ask::{Asked, Asker};
@@ -27,7 +27,7 @@ use self::grid::Screen;
 use self::interrupt::Interrupt;
 use self::stdin::Input;
 use self::target::Target;
-use crate::cli::args::{AnswerFormat, QueryArgs, SchemaArgs, format_extension};
+use crate::cli::args::{AnswerFormat, QueryArgs, format_extension};
 use crate::cli::exit::Exit;
 use crate::job::job_file::SourceText;
 use crate::output::console::Console;
@@ -113,23 +113,5 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
         },
         Asked::Unread => Exit::Success,
         Asked::Refused(exit) => exit,
-    }
-}
-
-/// Prints the `CREATE TABLE` statement for a file.
-pub(crate) fn schema(console: &Console, arguments: &SchemaArgs) -> Exit {
-    let input = match Input::for_path(&arguments.file) {
-        Ok(input) => input,
-        Err(error) => return console.refuse_alone(error),
-    };
-    let path = input.path().map_or_else(|| arguments.file.clone(), |path| path.display().to_string());
-    let given = Given::default().looking_at_all(arguments.all);
-    match infer::find(&path, &given) {
-        Ok(found) => {
-            found.notes().iter().for_each(|note| console.info(note));
-            let name = || if input.path().is_some() { "input".to_owned() } else { found.name() };
-            console.rows(&found.script(&arguments.name.clone().unwrap_or_else(name)))
-        }
-        Err(error) => console.refuse_alone(error),
     }
 }

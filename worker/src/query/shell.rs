@@ -166,7 +166,7 @@ fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
             }
         }
         ("schema" | "d", file) => {
-            super::schema(console, &SchemaArgs { file: file.to_owned(), name: None, all: false });
+            super::schema::of_path(console, &SchemaArgs { file: file.to_owned(), name: None, all: false });
         }
         ("read", file) if !file.is_empty() => match std::fs::read_to_string(file) {
             Ok(text) => ask(console, asker, &SourceText { name: file.to_owned(), text }),

@@ -88,7 +88,7 @@ impl Words {
         }
         let mut known = self.columns.borrow_mut();
         let find = || {
-            infer::find(path, &Given::default())
+            infer::find_with(path, &Given::default(), &crate::job::connectors::all())
                 .map_or_else(|_| Vec::new(), |found| found.column_names().map(str::to_owned).collect())
         };
         known.entry(path.to_owned()).or_insert_with(find).clone()

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tiderace_engine::connect::lookup::LOOKUP_OPTIONS;
 use tiderace_engine::connect::table_options::{TABLE_OPTIONS, WATERMARK_OPTIONS, all_options};
-use tiderace_engine::connect::{ConnectorSpec, OptionSpec, OptionType};
+use tiderace_engine::connect::{ConnectorSpec, Connectors, OptionSpec, OptionType};
 use tiderace_engine::format::{self, FormatSpec};
 use tiderace_engine::functions;
 use tiderace_engine::operators::aggregate::AggregateFunction;
@@ -48,7 +48,8 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
     let spec = crate::job::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
         let names: Vec<_> = connectors().iter().map(|spec| spec.name).collect();
         let formats: Vec<_> = formats().iter().map(|spec| spec.name).collect();
-        format!("available connectors: {}; available formats: {}", names.join(", "), formats.join(", "))
+        Connectors::how_to_get(name)
+            .unwrap_or_else(|| format!("available connectors: {}; available formats: {}", names.join(", "), formats.join(", ")))
     })?;
     Ok(match format {
         ListFormat::Text => spec_text(spec),

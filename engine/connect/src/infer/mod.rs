@@ -14,6 +14,7 @@ mod given;
 mod header;
 mod json;
 mod kind;
+mod lake;
 mod name;
 mod parquet;
 mod statement;
@@ -23,15 +24,17 @@ use std::path::Path;
 
 pub use crate::format::csv::header::folded;
 pub use given::Given;
+#[doc(hidden)]
+pub use lake::describe;
 pub use name::{literal, of_path, quoted};
 pub use statement::FoundTable;
 
 use self::content::{Content, Opened};
 use self::kind::Kind;
 use self::texts::{NullWords, Texts};
-use crate::connect::Options;
 use crate::connect::filesystem::listing::{FileInfo, Pattern};
 use crate::connect::filesystem::{partition, s3_client};
+use crate::connect::{Connectors, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::RECORD_BYTES_MAX;
 use crate::format::csv::REPEATED_HEADER;
@@ -89,11 +92,21 @@ struct Inspection {
 
 /// Infers a table from `path`: a file, a folder or a glob.
 pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
+    find_with(path, given, &Connectors::default())
+}
+
+/// Like [`find`]. The folder of a Delta or Iceberg table is described by its connector, which must be among `connectors`.
+pub fn find_with(path: &str, given: &Given, connectors: &Connectors) -> Result<FoundTable> {
     let pattern = pattern_of(path, given)?;
+    lake::find(path, &pattern, given, connectors)?.map_or_else(|| from_files(path, &pattern, given), Ok)
+}
+
+fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable> {
     let files = pattern.list()?;
     if files.is_empty() {
         return Err(pattern.not_found());
     }
+    lake::refuse_data_files(path, pattern, &files)?;
     let chosen = chosen(&files, given.looks_at_all);
     let bytes = if chosen.len() == 1 { SAMPLE_BYTES } else { (SAMPLE_BYTES / chosen.len()).max(SAMPLE_BYTES_MIN) };
     let mut table: Option<(Inspection, &Path)> = None;
@@ -135,7 +148,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     let is_partial = inspection.is_partial || chosen.len() < files.iter().filter(|file| file.size > 0).count();
     let is_ambiguous = inspection.format == "csv" && csv_types::choose(&mut inspection, path, given);
     if is_ambiguous && is_partial {
-        return find(path, &given.clone().looking_at_all(true));
+        return from_files(path, pattern, &given.clone().looking_at_all(true));
     }
     if inspection.has_names {
         let count = inspection.columns.len();
@@ -160,7 +173,8 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     }
     Ok(FoundTable {
         path: path.to_owned(),
-        format: inspection.format,
+        format: Some(inspection.format),
+        primary_key: Vec::new(),
         partitioned_by,
         is_partial,
         ignores_keys: inspection.ignores_keys,

@@ -23,7 +23,7 @@ pub fn inspect(file: &FileInfo) -> Result<(Vec<Column>, Vec<String>)> {
 }
 
 /// The type that holds all values of a field.
-fn kind(field: &Field) -> Option<Kind> {
+pub(super) fn kind(field: &Field) -> Option<Kind> {
     Some(match field.data_type() {
         DataType::Null => Kind::Unknown,
         DataType::Boolean => Kind::Boolean,

@@ -9,9 +9,11 @@ use super::name::{literal, of_path, quoted};
 #[derive(Clone, Debug)]
 pub struct FoundTable {
     pub(super) path: String,
-    pub(super) format: &'static str,
+    /// `None` if a connector described it.
+    pub(super) format: Option<&'static str>,
     /// All columns, partition columns last.
     pub(super) columns: Vec<Column>,
+    pub(super) primary_key: Vec<String>,
     pub(super) partitioned_by: Vec<String>,
     pub(super) options: Vec<(String, String)>,
     pub(super) unsupported: Vec<String>,
@@ -32,7 +34,7 @@ impl FoundTable {
     /// Whether JSON records or whole files outside the sample may have more columns.
     #[must_use]
     pub fn may_lack_columns(&self) -> bool {
-        self.is_partial && (self.format == "json" || self.files_seen < self.files)
+        self.is_partial && (self.format == Some("json") || self.files_seen < self.files)
     }
 
     /// Whether the sample has keys that no column reads: an empty one, or the name of a partition column.
@@ -49,21 +51,26 @@ impl FoundTable {
     /// `CREATE TABLE name (…) WITH (…)`. Columns in a local format are STRING: see [`Self::query`].
     #[must_use]
     pub fn create_table(&self, name: &str) -> String {
-        let mut out = format!("CREATE TABLE {} (\n", quoted(name));
-        for (at, column) in self.columns.iter().enumerate() {
-            let comma = if at + 1 < self.columns.len() { "," } else { "" };
-            let _infallible = writeln!(out, "  {} {}{comma}", quoted(&column.name), column.kind);
-        }
-        out.push(')');
+        self.create_qualified(&quoted(name))
+    }
+
+    /// Like [`Self::create_table`], for a name that is SQL already.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn create_qualified(&self, name: &str) -> String {
+        let list = |names: &[String]| Vec::from_iter(names.iter().map(|name| quoted(name))).join(", ");
+        let columns = self.columns.iter().map(|column| format!("  {} {}", quoted(&column.name), column.kind));
+        let key = (!self.primary_key.is_empty()).then(|| format!("  PRIMARY KEY ({}) NOT ENFORCED", list(&self.primary_key)));
+        let mut out = format!("CREATE TABLE {name} (\n{}\n)", Vec::from_iter(columns.chain(key)).join(",\n"));
         if !self.partitioned_by.is_empty() {
-            let names: Vec<String> = self.partitioned_by.iter().map(|name| quoted(name)).collect();
-            let _infallible = write!(out, " PARTITIONED BY ({})", names.join(", "));
+            let _infallible = write!(out, " PARTITIONED BY ({})", list(&self.partitioned_by));
         }
-        let fixed = [("connector", "filesystem"), ("path", &self.path), ("format", self.format)];
-        let given = self.options.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let options: Vec<String> =
-            fixed.into_iter().chain(given).map(|(key, value)| format!("  {} = {}", literal(key), literal(value))).collect();
-        let _infallible = write!(out, " WITH (\n{}\n)", options.join(",\n"));
+        let of_files = self.format.map(|format| [("connector", "filesystem"), ("path", self.path.as_str()), ("format", format)]);
+        let all = of_files.into_iter().flatten().chain(self.options.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+        let options: Vec<String> = all.map(|(key, value)| format!("  {} = {}", literal(key), literal(value))).collect();
+        if !options.is_empty() {
+            let _infallible = write!(out, " WITH (\n{}\n)", options.join(",\n"));
+        }
         out
     }
 

@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use crate::connect::composite::PlanComposite;
-use crate::connect::{ConnectorSpec, Options, connectors};
+use crate::connect::{ConnectorSpec, Describe, Options, connectors};
+use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
 
@@ -14,6 +15,9 @@ use crate::format::text_records::TEXT_FORMATS;
 pub const UNCHANGED: &str = "tiderace.unchanged";
 /// Field metadata on the declared key columns of a changelog that is read as upserts, so that old rows need only their key.
 pub const UPSERT_KEY: &str = "tiderace.upsert_key";
+/// The connectors of the cargo feature `full`, and their crates.
+const OF_FULL_BUILD: [(&str, &str); 3] =
+    [("delta", "tiderace-delta"), ("iceberg", "tiderace-iceberg"), ("mongodb-cdc", "tiderace-mongodb")];
 
 /// A connector, with what the planner must know of it beyond its [`ConnectorSpec`].
 #[derive(Clone, Copy)]
@@ -25,6 +29,7 @@ pub struct Connector {
     takes_records: bool,
     marks_unchanged: bool,
     composite: Option<PlanComposite>,
+    describe: Option<Describe>,
 }
 
 impl Connector {
@@ -39,6 +44,7 @@ impl Connector {
             takes_records: false,
             marks_unchanged: false,
             composite: None,
+            describe: None,
         }
     }
 
@@ -92,6 +98,18 @@ impl Connector {
     #[doc(hidden)]
     pub fn composite_planner(&self) -> Option<PlanComposite> {
         self.composite
+    }
+
+    /// Its tables have a stored schema, which `describe` reads. Batch queries can read such tables.
+    #[must_use]
+    pub fn described_by(self, describe: Describe) -> Self {
+        Self { describe: Some(describe), ..self }
+    }
+
+    /// See [`Self::described_by`].
+    #[must_use]
+    pub fn describer(&self) -> Option<Describe> {
+        self.describe
     }
 
     /// Its name, options and constructors.
@@ -166,6 +184,28 @@ impl Connectors {
     #[must_use]
     pub fn connector(&self, name: &str) -> Option<&Connector> {
         self.connectors.iter().find(|one| one.spec.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Like [`Self::connector`], with an error that says how to get a missing one.
+    pub fn require(&self, name: &str) -> Result<&Connector> {
+        self.connector(name).ok_or_else(|| match Self::how_to_get(name) {
+            Some(hint) => {
+                Diagnostic::new(Code::UnknownConnector, format!("connector '{name}' is not included in this build")).hint(hint)
+            }
+            None => Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{name}'"))
+                .hint(format!("available: {}", Vec::from_iter(self.specs().map(|spec| spec.name)).join(", "))),
+        })
+    }
+
+    /// The hint for a connector that only some builds include.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn how_to_get(name: &str) -> Option<String> {
+        let (_, package) = OF_FULL_BUILD.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        Some(format!(
+            "use a released image or package, or build with the cargo feature `full` (make run FEATURES=full); \
+             an embedding program registers the crate {package}"
+        ))
     }
 
     /// All formats of records, by name.

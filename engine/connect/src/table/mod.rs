@@ -1,6 +1,7 @@
 //! From a table's `WITH` clause to its connector: options, secrets and the registry of connectors.
 
 pub mod connectors;
+pub mod description;
 pub mod options;
 pub mod registry;
 pub mod secrets;

@@ -47,7 +47,9 @@ pub struct OptionSpec {
 
 impl OptionSpec {
     /// Joins lists that have `N` options in all.
-    pub(crate) const fn concat<const N: usize>(mut lists: &[&[Self]]) -> [Self; N] {
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn concat<const N: usize>(mut lists: &[&[Self]]) -> [Self; N] {
         let mut all = [lists[0][0]; N];
         let mut free = all.as_mut_slice();
         while let [list, others @ ..] = lists {
@@ -134,6 +136,36 @@ impl Options {
         self
     }
 
+    /// Adds or replaces an option.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with(mut self, key: &str, value: &str) -> Self {
+        self.values.insert(key.to_owned(), OptionValue { text: value.to_owned(), secret: None, span: None });
+        self
+    }
+
+    /// Removes options.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn without(mut self, keys: &[&str]) -> Self {
+        self.values.retain(|key, _| !keys.contains(&key.as_str()));
+        self
+    }
+
+    /// Adds the values of `other`, which take precedence.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn overridden_by(mut self, other: &Self) -> Self {
+        self.values.extend(other.values.clone());
+        self
+    }
+
+    /// Whether `key` is given, without marking it as read.
+    #[must_use]
+    pub fn contains(&self, key: &str) -> bool {
+        self.values.contains_key(key)
+    }
+
     /// Fills in secret values; returns an error for each missing secret.
     #[doc(hidden)]
     pub fn resolve(&mut self, secrets: &Secrets) -> Vec<Diagnostic> {
@@ -210,6 +242,13 @@ impl Options {
     pub fn text(&self, key: &str) -> Option<&str> {
         self.read.borrow_mut().insert(key.to_owned());
         self.values.get(key).map(|value| value.text.as_str())
+    }
+
+    /// The options that begin with `prefix`, by their whole keys.
+    #[must_use]
+    pub fn with_prefix(&self, prefix: &str) -> BTreeMap<String, String> {
+        let keys = self.values.keys().filter(|key| key.starts_with(prefix));
+        keys.filter_map(|key| Some((key.clone(), self.text(key)?.to_owned()))).collect()
     }
 
     /// Accepts `key` without reading it, because it belongs to the other side (source or sink) of a table that may be both.

@@ -22,11 +22,11 @@ use super::answer::{Answer, to_diagnostic};
 use super::reading::Reading;
 use super::relations::{self, alias, aliased, derived, query_of};
 use super::state::{logical, rewrite_functions, runtime, session_state};
-use super::table::{Found, Table};
+use super::table::{Found, Table, check_options};
 use super::{BatchSession, scopes, select_list, summary};
 use crate::bind::field_names::name_expressions;
 use crate::catalog::{Catalog, ColumnSource, TableDef};
-use crate::connect::s3;
+use crate::connect::{Options, s3};
 use crate::diagnostics::diagnose;
 use crate::diagnostics::written_names::as_written;
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -35,7 +35,7 @@ use crate::normalize::{self, numbers, size};
 use crate::optimize::event_order::TIMED_TABLE;
 use crate::parse::ast::StatementKind;
 use crate::parse::types::{sql_name, time_digits};
-use crate::parse::{keyword, names, query, shorthand, tokens};
+use crate::parse::{keyword, names, options_hint, query, shorthand, tokens};
 use crate::stream::join::partial_functions::explain_batch_keys;
 
 /// The maximum nesting depth of views.
@@ -225,6 +225,10 @@ impl Read<'_> {
             *factor = self.files(&paths, &options, given.take()).map_err(|error| error.at(span))?;
             return Ok(());
         }
+        let hint = options_hint::take(name)?;
+        if hint.is_some() && self.session.catalog.table(name).is_err() {
+            return Err(options_hint::not_a_table(&names::last(name)).at(span));
+        }
         let Some(ident) = names::last_ident(name).cloned() else { return Ok(()) };
         if name.0.len() == 1 && self.tables.iter().any(|(key, _)| *key == ident.value) {
             return Ok(());
@@ -233,7 +237,7 @@ impl Read<'_> {
             && let Some(known) = self.session.catalog.key(name)?
         {
             let own = given.take().unwrap_or_else(|| alias(&known));
-            *factor = self.defined(&known, own).map_err(|error| error.at(span))?;
+            *factor = self.defined(&known, hint.as_ref(), own).map_err(|error| error.at(span))?;
             return Ok(());
         }
         let parts: Vec<&str> = name.0.iter().filter_map(ObjectNamePart::as_ident).map(|ident| ident.value.as_str()).collect();
@@ -290,7 +294,7 @@ impl Read<'_> {
     }
 
     /// A table or view of the catalog.
-    fn defined(&mut self, name: &str, alias: TableAlias) -> Result<TableFactor> {
+    fn defined(&mut self, name: &str, hint: Option<&Options>, alias: TableAlias) -> Result<TableFactor> {
         if let Some(table) = self.session.stored.get(name) {
             let key = format!("{name}#{}", self.tables.len() + 1);
             self.tables.push((key.clone(), table.clone()));
@@ -313,6 +317,9 @@ impl Read<'_> {
         }
         let def = self.session.catalog.tables().find(|table| table.name == name);
         let def = def.ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("cannot read `{name}`")))?;
+        let hinted = hint.map(|hint| TableDef { options: def.options.clone().overridden_by(hint), ..def.clone() });
+        hinted.iter().try_for_each(check_options)?;
+        let def = hinted.as_ref().unwrap_or(def);
         let table = Table::new(def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(name, table);
         let named = |alias| -> Result<TableFactor> {
@@ -337,12 +344,13 @@ impl Read<'_> {
         let path = self.session.path(written)?;
         let looks_at_all = given.looks_at_all || self.session.whole_files.contains(&path);
         let given = given.clone().looking_at_all(looks_at_all).with_settings(&self.session.s3_settings);
-        let found = infer::find(&path, &given).map_err(|error| with_near_name(error, &path))?;
+        let found = infer::find_with(&path, &given, &self.session.connectors).map_err(|error| with_near_name(error, &path))?;
         self.notes.extend(found.notes());
         let name = if path == written { found.name() } else { infer::of_path(written) };
         let taken = self.tables.iter().filter(|(key, _)| key.split('#').next() == Some(&name)).count();
         let own = own.unwrap_or_else(|| alias(&if taken == 0 { name.clone() } else { format!("{name}_{}", taken + 1) }));
-        let def = definition(&found.create_table(&name))?;
+        let mut def = definition(&found.create_table(&name))?;
+        def.options.set_connectors(&self.session.connectors);
         let function = match def.options.text("format") {
             Some("csv") => "read_csv",
             Some("json") => "read_json",
@@ -354,7 +362,11 @@ impl Read<'_> {
             self.reading.suggest_full_scan(&full_scan);
         }
         let rejects_new_keys = self.selects_all && found.may_lack_columns() && !found.ignores_keys() && function == "read_json";
-        let again = (!looks_at_all).then_some(Found { looks_at_all: full_scan, path, rejects_new_keys });
+        let again = (!looks_at_all && def.options.contains("format")).then_some(Found {
+            looks_at_all: full_scan,
+            path,
+            rejects_new_keys,
+        });
         let table = Table::new(&def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(&name, table.found(again));
         match found.query(&key) {

@@ -40,10 +40,12 @@ use sqlparser::ast::Query;
 use self::answer::Answer;
 use self::reading::Reading;
 use crate::catalog::Catalog;
+use crate::connect::Connectors;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::normalize::{self, synonyms};
 use crate::parse::ast::{DropKind, Emit, Show, Statement, StatementKind, ViewKind};
 use crate::parse::{script, shorthand};
+use crate::qualify::namespaces::Namespaces;
 use crate::settings::version::{self, PlanVersion};
 use crate::settings::{Settings, s3};
 
@@ -70,6 +72,8 @@ pub struct BatchSession {
     s3_settings: BTreeMap<String, String>,
     /// The value of `plan.version`.
     version: PlanVersion,
+    connectors: Connectors,
+    namespaces: Namespaces,
     catalog: Catalog,
     /// The queries of views, by name.
     views: BTreeMap<String, Box<Query>>,
@@ -104,6 +108,8 @@ impl BatchSession {
             s3_settings: s3::configured(&options.config),
             options,
             settings,
+            connectors: Connectors::default(),
+            namespaces: Namespaces::for_batch(),
             catalog: Catalog::default(),
             views: BTreeMap::new(),
             stored: BTreeMap::new(),
@@ -111,6 +117,12 @@ impl BatchSession {
             whole_files: BTreeSet::new(),
             environment,
         })
+    }
+
+    /// Sets the connectors. Queries can read the built-in ones and those that describe their tables.
+    #[must_use]
+    pub fn with_connectors(self, connectors: Connectors) -> Self {
+        Self { connectors, ..self }
     }
 
     /// Parses `text` into statements.
@@ -157,7 +169,11 @@ impl BatchSession {
 
     /// Executes a statement. `reading` reports progress and allows cancellation.
     pub fn execute(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
-        let answer = self.statement(statement, reading);
+        let Some(mut statement) = self.namespaces.resolve(statement.clone(), &self.connectors)? else { return Ok(Reply::Done) };
+        if let StatementKind::CreateTable(create) = &mut statement.kind {
+            create.options.set_connectors(&self.connectors);
+        }
+        let answer = self.statement(&statement, reading);
         answer.map_err(|error| {
             let place = error.span.unwrap_or(statement.span);
             error.at(place)

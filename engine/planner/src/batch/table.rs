@@ -11,7 +11,7 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::DataFusionError;
 use datafusion::datasource::TableType;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
@@ -20,7 +20,7 @@ use super::merge::OrderedRows;
 use super::reading::Reading;
 use crate::bind::table::{connector_of, in_table};
 use crate::catalog::{ColumnSource, TableDef};
-use crate::connect::{Options, SourceRef, TableSpec, table_options};
+use crate::connect::{Connector, Connectors, Options, ScanHints, SourceRef, TableSpec, table_options};
 use crate::diagnostics::external;
 use crate::error::record::{RefusedRecord, ended_by};
 use crate::error::{Code, Diagnostic, Result};
@@ -33,6 +33,15 @@ pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
         let message = format!("cannot read `{}`: connector '{}' only supports writing", def.name, connector.name);
         return Err(Diagnostic::new(Code::InvalidArgument, message).at(def.span));
     }
+    if crate::connect::connector(connector.name).is_none() {
+        if def.options.connectors().connector(connector.name).and_then(Connector::describer).is_none() {
+            let message = format!("connector '{}' is only supported in jobs", connector.name);
+            return Err(Diagnostic::new(Code::UnknownConnector, message)
+                .at(def.options.span("connector"))
+                .hint("save the statements to a file and run: tiderace run job.sql"));
+        }
+        check_options(def)?;
+    }
     let has_length = def.columns.iter().find(|column| column.length.is_some() || column.has_length_inside);
     if let Some(column) = has_length.filter(|_| lengths != LengthPolicy::Ignore) {
         let message = format!("column `{}` of `{}`: length limits are only enforced in jobs", column.field.name(), def.name);
@@ -41,6 +50,15 @@ pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
             .hint("use STRING or BYTES, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
     }
     Ok(())
+}
+
+/// Rejects unknown options, and secrets, for which a batch query has no values.
+pub(crate) fn check_options(def: &TableDef) -> Result<()> {
+    let options = &def.options;
+    if let Some((key, _)) = options.iter().find(|(key, _)| options.secret_name(key).is_some()) {
+        return Err(options.invalid(key, "can be a SECRET only in a job").hint("run: tiderace run job.sql --secrets FOLDER"));
+    }
+    table_options::unknown_options(options).into_iter().next().map_or(Ok(()), |error| Err(in_table(error, &def.name, def.span)))
 }
 
 /// A queryable table.
@@ -54,6 +72,7 @@ pub(crate) struct Table {
     keys: Vec<String>,
     partitioned_by: Vec<usize>,
     connector: &'static str,
+    connectors: Connectors,
     options: Vec<(String, String)>,
     settings: BTreeMap<String, String>,
     skips: bool,
@@ -103,6 +122,7 @@ impl Table {
             partitioned_by: def.partitioned_by.iter().filter_map(|at| physical.iter().position(|p| p == at)).collect(),
             physical: physical.len(),
             connector: connector.name,
+            connectors: def.options.connectors().clone(),
             options: keys_of
                 .into_iter()
                 .map(|key| (def.options.text(&key).unwrap_or_default().to_owned(), key))
@@ -128,7 +148,7 @@ impl Table {
 
     /// The source of these columns.
     fn source(&self, columns: &[usize]) -> Result<SourceRef> {
-        let make = crate::connect::connector(self.connector).and_then(|connector| connector.source);
+        let make = self.connectors.require(self.connector)?.spec().source;
         let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("cannot query `{}`", self.name)))?;
         // A query for all columns must not silently omit a key that the sample lacked.
         let is_strict =
@@ -148,7 +168,7 @@ impl Table {
         })?;
         if !source.is_bounded() {
             return Err(Diagnostic::new(Code::Unsupported, "its input is unbounded")
-                .hint("bound it (set 'number-of-rows', or remove 'source.monitor-interval'), or run a job with tiderace run"));
+                .hint("bound it (set 'number-of-rows', or remove 'source.monitor-interval' or the streaming option), or run a job with tiderace run"));
         }
         if !source.is_append_only() {
             return Err(Diagnostic::new(Code::Unsupported, "it is a changelog, not a set of rows")
@@ -168,17 +188,26 @@ impl TableProvider for Table {
         TableType::Base
     }
 
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>, DataFusionError> {
+        let prunes = matches!(self.source(&[]).and_then(|source| source.with_hints(&ScanHints::default())), Ok(Some(_)));
+        let support = if prunes { TableProviderFilterPushDown::Inexact } else { TableProviderFilterPushDown::Unsupported };
+        Ok(vec![support; filters.len()])
+    }
+
     async fn scan(
         &self,
         _state: &dyn Session,
         projection: Option<&Vec<usize>>,
-        _filters: &[Expr],
+        filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
         let all: Vec<usize> = (0..self.schema.fields().len()).collect();
         let columns = projection.unwrap_or(&all);
+        let mut hints = ScanHints::default();
+        hints.filter = filters.iter().cloned().reduce(Expr::and);
         let source = self
             .source(columns)
+            .and_then(|source| Ok(source.with_hints(&hints)?.unwrap_or(source)))
             .map_err(|error| external(in_table(error, &self.name, crate::error::Span { start: 0, end: 0 })))?;
         let schema = Arc::new(self.schema.project(columns)?);
         let scan = Scan {

@@ -279,11 +279,8 @@ pub(crate) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::Co
             None => error.hint(format!("write WITH ('connector' = '…'); available: {}", connector_names(def))),
         });
     };
-    def.options.connectors().connector(name).map(Connector::spec).ok_or_else(|| {
-        Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{name}'"))
-            .at(def.options.span("connector").unwrap_or(def.span))
-            .hint(format!("available: {}", connector_names(def)))
-    })
+    let connector = def.options.connectors().require(name);
+    connector.map(Connector::spec).map_err(|error| error.at(def.options.span("connector").unwrap_or(def.span)))
 }
 
 fn connector_names(def: &TableDef) -> String {

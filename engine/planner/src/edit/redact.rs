@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlparser::tokenizer::{Token, Whitespace};
 
 use crate::error::Span;
+use crate::parse::options_hint;
 use crate::parse::variables::substitute;
 use crate::settings::roles::{WITHHELD, is_secret};
 use crate::settings::text::tokens;
@@ -23,33 +24,8 @@ pub(super) fn redact(sql: &str, variables: &BTreeMap<String, String>) -> Redacte
     let shown =
         |(name, value): (&String, &String)| (name.clone(), if is_secret(name, "") { reference(name) } else { value.clone() });
     let text = without_secret_settings(&substitute(sql, &variables.iter().map(shown).collect()).0.text);
-    let (mut out, mut option) = (Redacted::default(), None::<Vec<(Token, &str)>>);
-    let mut is_after_with = false;
-    for (token, span) in tokens(&text) {
-        let written = match &token {
-            Token::Whitespace(Whitespace::MultiLineComment(comment)) if !comment.starts_with('+') => " ",
-            Token::Whitespace(Whitespace::SingleLineComment { comment, .. }) if !comment.starts_with('+') => "\n",
-            _ => &text[span.start..span.end],
-        };
-        let was_after_with = is_after_with;
-        if !matches!(token, Token::Whitespace(_)) {
-            is_after_with =
-                matches!(&token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("WITH"));
-        }
-        match (&mut option, &token) {
-            (Some(parts), Token::Comma | Token::RParen) => {
-                out.add_option(&std::mem::take(parts));
-                option = option.filter(|_| token == Token::Comma);
-            }
-            (Some(parts), _) => {
-                parts.push((token, written));
-                continue;
-            }
-            (None, Token::LParen) if was_after_with => option = Some(Vec::new()),
-            (None, _) => {}
-        }
-        out.sql.push_str(written);
-    }
+    let mut out = Redacted::default();
+    out.add_text(&text, "WITH");
     out.variables = variables.keys().filter(|name| is_secret(name, "") && out.sql.contains(&reference(name))).cloned().collect();
     out
 }
@@ -68,6 +44,42 @@ fn without_secret_settings(sql: &str) -> String {
 }
 
 impl Redacted {
+    /// Adds SQL in which lists of options follow `keyword`.
+    fn add_text(&mut self, text: &str, keyword: &str) {
+        let (mut option, mut is_after_keyword) = (None::<Vec<(Token, &str)>>, false);
+        for (token, span) in tokens(text) {
+            if let Some(hint) = options_hint::text_of(&token).filter(|_| keyword != options_hint::NAME) {
+                self.sql += "/*+";
+                self.add_text(hint, options_hint::NAME);
+                self.sql += "*/";
+                continue;
+            }
+            let written = match &token {
+                Token::Whitespace(Whitespace::MultiLineComment(comment)) if !comment.starts_with('+') => " ",
+                Token::Whitespace(Whitespace::SingleLineComment { comment, .. }) if !comment.starts_with('+') => "\n",
+                _ => &text[span.start..span.end],
+            };
+            let was_after_keyword = is_after_keyword;
+            if !matches!(token, Token::Whitespace(_)) {
+                is_after_keyword =
+                    matches!(&token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword));
+            }
+            match (&mut option, &token) {
+                (Some(parts), Token::Comma | Token::RParen) => {
+                    self.add_option(&std::mem::take(parts));
+                    option = option.filter(|_| token == Token::Comma);
+                }
+                (Some(parts), _) => {
+                    parts.push((token, written));
+                    continue;
+                }
+                (None, Token::LParen) if was_after_keyword => option = Some(Vec::new()),
+                (None, _) => {}
+            }
+            self.sql.push_str(written);
+        }
+    }
+
     /// Adds `key = value`.
     fn add_option(&mut self, parts: &[(Token, &str)]) {
         let written = |parts: &[(Token, &str)]| parts.iter().map(|(_, text)| *text).collect::<String>();
@@ -104,12 +116,18 @@ mod tests {
             CREATE TABLE t (k INT) WITH (topic = '${topic}', 'password' = '${pw}', properties.sasl.jaas.config = 'a, hunter6)',
               /* hunter7 */ 'url' = 'jdbc:postgresql://db/x?user=u&password=hunter8', 'a.url' = 'https://me:hunter9@host/',
               'b.basic-auth.credentials-source' = 'USER_INFO', 'username' = SECRET 'user');
+            CREATE CATALOG c WITH ('type' = 'iceberg', 'credential' = 'me:hunter10', 'header.Authorization' = 'hunter11');
+            SELECT * FROM t /*+ OPTIONS('token' = 'hunter12', 'topic' = 'hinted') */;
             WITH c AS (SELECT /*+ UID('é') */ md5('${secret_salt}'), 'it''s' FROM t) SELECT * FROM c";
         let redacted = redact(sql, &variables);
         assert!(!redacted.sql.contains("hunter"), "{}", redacted.sql);
-        for kept in
-            ["topic = 'orders'", "'USER_INFO'", "SECRET 'user')", "/*+ UID('é') */ md5('${secret_salt}'), 'it''s' FROM t)"]
-        {
+        for kept in [
+            "topic = 'orders'",
+            "/*+ OPTIONS('token' = SECRET 'withheld', 'topic' = 'hinted') */",
+            "'USER_INFO'",
+            "SECRET 'user')",
+            "/*+ UID('é') */ md5('${secret_salt}'), 'it''s' FROM t)",
+        ] {
             assert!(redacted.sql.contains(kept), "{kept}: {}", redacted.sql);
         }
         assert_eq!(Vec::from_iter(redacted.secrets), ["user", WITHHELD]);

@@ -12,8 +12,22 @@ use crate::job::JobPlan;
 use crate::settings::roles::matches_pattern;
 
 /// The options that say where a table's rows are.
-pub(super) const LOCATION: &[&str] =
-    &["connector", "path", "topic", "topic-pattern", "database-name", "schema-name", "table-name", "name"];
+pub(super) const LOCATION: &[&str] = &[
+    "connector",
+    "path",
+    "topic",
+    "topic-pattern",
+    "database-name",
+    "schema-name",
+    "table-name",
+    "name",
+    "table-path",
+    "warehouse",
+    "catalog-database",
+    "catalog-table",
+    "database",
+    "collection",
+];
 /// Addresses and tuning that definitions include, and the options of the table's sink.
 const WITHOUT_EFFECT: &[&str] = &[
     "sink.*",

@@ -1,5 +1,6 @@
 //! Plans a whole job: takes its statements through all stages.
 
+mod describe;
 pub(crate) mod limit_reached;
 pub(crate) mod planner;
 pub(crate) mod results;
@@ -60,6 +61,8 @@ pub struct JobPlan {
     withheld: Vec<PlanRule>,
     definition: String,
     identity: String,
+    /// What its OPTIONS hints add to the identity.
+    hint_identity: String,
     /// The tables that no query reads or writes.
     unused_tables: Vec<String>,
     /// For each table and sink, the options that give its rows or its position their meaning. No secrets.

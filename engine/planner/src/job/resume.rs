@@ -24,7 +24,7 @@ impl Planner {
         fresh: &JobPlan,
         stored: &StoredJobs,
     ) -> Result<(Option<JobPlan>, CheckpointLocation), Diagnostics> {
-        match find(&self.text_of(sql, fresh), &resumable_rules(fresh), stored) {
+        match find(&self.text_of(sql, fresh), fresh, &resumable_rules(fresh), stored) {
             Some((rules, location)) => Ok((self.plan_again(sql, fresh, rules)?, location)),
             None => Ok((None, stored.location(fresh.definition(), fresh.identity()))),
         }
@@ -47,18 +47,18 @@ impl Planner {
     pub fn has_first_version_checkpoint(&self, sql: &str, stored: impl FnOnce(&JobPlan) -> Option<StoredJobs>) -> bool {
         let Ok(plan) = self.clone().version(PlanVersion::FIRST).plan(sql) else { return false };
         let rules = [Edition::First, plan.edition].map(|edition| (edition, PlanVersion::FIRST));
-        stored(&plan).is_some_and(|stored| find(&self.text_of(sql, &plan), &rules, &stored).is_some())
+        stored(&plan).is_some_and(|stored| find(&self.text_of(sql, &plan), &plan, &rules, &stored).is_some())
     }
 
     /// The plan that wrote the checkpoint among `stored`, if its definition is that of `sql`.
     pub(crate) fn recognize(&self, sql: &str, stored: &StoredJobs) -> Result<Option<JobPlan>, Diagnostics> {
         let Ok(plan) = self.plan(sql).or_else(|_| self.clone().version(PlanVersion::FIRST).plan(sql)) else { return Ok(None) };
-        let Some((rules, _)) = find(&self.text_of(sql, &plan), &resumable_rules(&plan), stored) else { return Ok(None) };
+        let Some((rules, _)) = find(&self.text_of(sql, &plan), &plan, &resumable_rules(&plan), stored) else { return Ok(None) };
         Ok(Some(self.plan_again(sql, &plan, rules)?.unwrap_or(plan)))
     }
 
     pub(super) fn identity(&self, sql: &str, plan: &JobPlan) -> String {
-        self.text_of(sql, plan).identity() + &suffix(plan.edition, plan.version)
+        self.text_of(sql, plan).identity(&plan.hint_identity) + &suffix(plan.edition, plan.version)
     }
 
     fn text_of(&self, sql: &str, plan: &JobPlan) -> JobText<'_> {
@@ -90,8 +90,8 @@ fn resumable_rules(fresh: &JobPlan) -> Vec<Rules> {
     [(Edition::First, PlanVersion::FIRST)].into_iter().chain(versions.map(|version| (fresh.edition, version))).collect()
 }
 
-fn find(text: &JobText<'_>, all_rules: &[Rules], stored: &StoredJobs) -> Option<(Rules, CheckpointLocation)> {
-    let (definition, identity) = (text.definition(), text.identity());
+fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &StoredJobs) -> Option<(Rules, CheckpointLocation)> {
+    let (definition, identity) = (text.definition(), text.identity(&plan.hint_identity));
     let complete = |text: &str, (edition, version): Rules| format!("{text}{}", suffix(edition, version));
     // The newest of `jobs` that began with a definition, and its index.
     let by_definition = |jobs: &[StoredJob], definition: &str, rules: Rules| {

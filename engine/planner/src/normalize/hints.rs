@@ -22,7 +22,7 @@ const KNOWN: &[(&str, &str)] = &[
     ("SHUFFLE_HASH", "streams always use a hash join"),
     ("SHUFFLE_MERGE", "streams always use a hash join"),
     ("STATE_TTL", "it does not name a table"),
-    ("OPTIONS", "table options belong in the table's WITH clause"),
+    ("OPTIONS", "it belongs after the name of a table"),
     ("PARALLELISM", "parallelism is set for the whole job, by --cores or the manifest"),
     (UID, "it needs one name in quotes, as in UID('totals')"),
 ];

@@ -312,7 +312,7 @@ fn what_can_not_be_run_is_refused_with_its_code() {
         ("CREATE TABLE t AS SELECT 1", Code::Unsupported, "AS"),
         ("CREATE TABLE t (a INT) LIKE x", Code::Unsupported, "LIKE"),
         ("CREATE TABLE t (a INT, WATERMARK FOR a AS a, WATERMARK FOR a AS a)", Code::Syntax, "WATERMARK FOR a AS a"),
-        ("SELECT a FROM t /*+ OPTIONS('a'='b') */", Code::UnknownHint, "/*+ OPTIONS('a'='b') */"),
+        ("SELECT a FROM t u /*+ OPTIONS('a'='b') */", Code::UnknownHint, "/*+ OPTIONS('a'='b') */"),
         ("ALTER TABLE t ADD c INT", Code::Unsupported, "ALTER"),
         ("SHOW JOBS", Code::Unsupported, "JOBS"),
         ("SELECT INTERVAL x DAY", Code::InvalidArgument, "x"),

@@ -8,6 +8,7 @@
 //! after a `${…}` substitution.
 
 pub mod ast;
+pub(crate) mod catalog;
 pub(crate) mod dialect;
 pub(crate) mod emit;
 pub mod interval;
@@ -16,6 +17,7 @@ pub(crate) mod lookup_hint;
 pub(crate) mod marker;
 pub mod names;
 pub(crate) mod options;
+pub(crate) mod options_hint;
 pub(crate) mod query;
 pub(crate) mod script;
 pub(crate) mod shorthand;

@@ -13,7 +13,7 @@ use super::dialect::is_end;
 use super::keyword::{closest, is_word};
 use super::script::{Parsed, expect_word, last_span, next_span, span_since, take_word, take_words};
 use super::syntax_error::STATEMENT_WORDS;
-use super::{options, query, table};
+use super::{catalog, options, query, table};
 use crate::error::{Code, Diagnostic, Span};
 
 /// Java classes of Nexmark's own user-defined functions, and the built-in function that does the same.
@@ -27,7 +27,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("MERGE", "write a query that computes the new rows"),
     ("TRUNCATE", "delete the data directly in the sink's storage"),
     ("COPY", "use the filesystem connector, or tiderace query -o FILE"),
-    ("USE", "there is only one catalog; remove USE"),
     ("ADD", "JARs cannot be loaded; remove ADD JAR"),
     ("GRANT", "Tiderace does not manage privileges"),
     ("ANALYZE", "Tiderace does not keep table statistics"),
@@ -42,6 +41,9 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     let first = next_span(parser);
     if query::begins(parser) {
         return Ok(StatementKind::Query(query::parse(parser)?));
+    }
+    if let Some(statement) = catalog::parse(parser, span)? {
+        return Ok(statement);
     }
     if take_word(parser, "CREATE") {
         return create(parser, span);
@@ -247,12 +249,14 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
         return function(parser, or_replace, span);
     }
     let token = parser.peek_token();
-    const KINDS: [&str; 7] = ["TABLE", "SOURCE", "SINK", "VIEW", "STREAM", "MATERIALIZED VIEW", "FUNCTION"];
+    const KINDS: [&str; 9] =
+        ["TABLE", "SOURCE", "SINK", "VIEW", "STREAM", "MATERIALIZED VIEW", "FUNCTION", "CATALOG", "DATABASE"];
     let place = next_span(parser);
-    if ["CATALOG", "DATABASE", "SCHEMA", "INDEX", "CONNECTION", "SECRET", "TYPE", "ROLE", "MODEL"]
-        .iter()
-        .any(|word| is_word(&token.token, word))
-    {
+    if is_word(&token.token, "CATALOG") || is_word(&token.token, "DATABASE") {
+        let error = Diagnostic::new(Code::Syntax, format!("CREATE {token} takes neither OR REPLACE nor TEMPORARY"));
+        return Err(error.at(place).hint(format!("write CREATE {token} IF NOT EXISTS")).into());
+    }
+    if ["SCHEMA", "INDEX", "CONNECTION", "SECRET", "TYPE", "ROLE", "MODEL"].iter().any(|word| is_word(&token.token, word)) {
         return Err(Diagnostic::new(Code::Unsupported, format!("CREATE {token} is not supported"))
             .at(place)
             .hint(format!("supported: CREATE {}", KINDS.join(", ")))
@@ -395,6 +399,9 @@ fn drop(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
         DropKind::Table(TableRole::Sink)
     } else if take_word(parser, "FUNCTION") {
         DropKind::Function
+    } else if let Some(word) = ["CATALOG", "DATABASE"].into_iter().find(|word| take_word(parser, word)) {
+        let error = Diagnostic::new(Code::Unsupported, format!("DROP {word} is not supported"));
+        return Err(error.hint("remove the statement").into());
     } else {
         parser.expected_ref("TABLE, SOURCE, SINK, VIEW, STREAM, MATERIALIZED VIEW or FUNCTION", parser.peek_token_ref())?
     };

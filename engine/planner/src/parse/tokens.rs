@@ -6,8 +6,8 @@ use sqlparser::tokenizer::{Location, Span as TokenSpan, Token, TokenWithSpan, To
 
 use super::dialect::TideraceDialect;
 use super::keyword::is_word;
-use super::time_join;
 use super::variables::Substituted;
+use super::{options_hint, time_join};
 use crate::error::{Code, Diagnostic, Span};
 
 /// The tokens of one statement, without its `;`.
@@ -116,22 +116,19 @@ fn finish(tokens: &mut Vec<TokenWithSpan>, statements: &mut Vec<StatementTokens>
     let Some(first) = words.next() else { return };
     let span = words.fold(first, Span::to);
     check_hints(&tokens, errors);
-    match super::marker::check(&tokens).and_then(|()| time_join::adapt(tokens)) {
+    match super::marker::check(&tokens).and_then(|()| time_join::adapt(options_hint::adapt(tokens, errors))) {
         Ok(tokens) => statements.push(StatementTokens { tokens: adapt(tokens), span }),
         Err(error) => errors.push(error),
     }
 }
 
-/// Hints are kept after SELECT only; anywhere else the parser would skip them as comments.
+/// Hints other than OPTIONS are kept after SELECT only; anywhere else the parser would skip them as comments.
 fn check_hints(tokens: &[TokenWithSpan], errors: &mut Vec<Diagnostic>) {
     let mut after_select = false;
     for token in tokens {
         match &token.token {
             Token::Whitespace(Whitespace::MultiLineComment(comment)) if comment.starts_with('+') => {
-                if !after_select && comment[1..].trim_start().to_ascii_uppercase().starts_with("OPTIONS") {
-                    let error = Diagnostic::new(Code::UnknownHint, "the OPTIONS hint is not supported");
-                    errors.push(error.at(span_of(token.span)).hint("put the options in the WITH clause of CREATE TABLE"));
-                } else if !after_select {
+                if !after_select && options_hint::text_of(&token.token).is_none() {
                     errors.push(
                         Diagnostic::new(Code::UnknownHint, "a hint must come directly after SELECT")
                             .at(span_of(token.span))

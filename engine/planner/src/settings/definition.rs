@@ -11,7 +11,9 @@ use super::LengthPolicy;
 use super::edition::Edition;
 use super::roles::Role;
 use crate::connect::{Connectors, OptionType};
+use crate::parse::catalog::ICEBERG;
 use crate::parse::dialect::TideraceDialect;
+use crate::parse::options_hint;
 use crate::settings::version::PlanVersion;
 
 /// With up to this many adjustable clauses, any of them may be new; with more, any two.
@@ -97,6 +99,10 @@ pub(crate) struct JobText<'a> {
     config: Vec<usize>,
     /// The text of runtime options.
     omitted: String,
+    /// The OPTIONS hints as written, with their positions.
+    hints: String,
+    /// Whether a table without a connector may inherit one.
+    has_catalog: bool,
     variables: &'a BTreeMap<String, String>,
 }
 
@@ -107,13 +113,25 @@ impl<'a> JobText<'a> {
         variables: &'a BTreeMap<String, String>,
         config: &BTreeMap<String, String>,
     ) -> Self {
-        let mut text =
-            Self { clauses: Vec::new(), statements: Vec::new(), config: Vec::new(), omitted: String::new(), variables };
+        let mut text = Self {
+            clauses: Vec::new(),
+            statements: Vec::new(),
+            config: Vec::new(),
+            omitted: String::new(),
+            hints: String::new(),
+            has_catalog: false,
+            variables,
+        };
         match Tokenizer::new(&TideraceDialect, sql).with_unescape(false).tokenize() {
             Ok(mut tokens) => {
-                tokens.retain(|token| !matches!(token, Token::Whitespace(_) | Token::EOF));
-                let statements = tokens.split(|token| *token == Token::SemiColon).filter(|statement| !statement.is_empty());
-                statements.for_each(|statement| text.add_statement(context, statement));
+                tokens.retain(|token| is_code(token) || options_hint::text_of(token).is_some());
+                for statement in tokens.split(|token| *token == Token::SemiColon) {
+                    let code: Vec<Token> = statement.iter().filter(|token| is_code(token)).cloned().collect();
+                    if !code.is_empty() {
+                        text.add_hints(statement);
+                        text.add_statement(context, &code);
+                    }
+                }
             }
             // Such SQL cannot be planned either.
             Err(_) => text.statements.push(Statement::WithOptions(sql.to_owned(), Vec::new(), String::new())),
@@ -126,6 +144,15 @@ impl<'a> JobText<'a> {
             }
         }
         text
+    }
+
+    fn add_hints(&mut self, tokens: &[Token]) {
+        for (at, token) in tokens.iter().enumerate() {
+            let Some(hint) = options_hint::text_of(token) else { continue };
+            let mut words = Tokenizer::new(&TideraceDialect, hint).with_unescape(false).tokenize().unwrap_or_default();
+            words.retain(is_code);
+            self.hints += &format!("{}:{at} {}\n", self.statements.len(), spaced(&words));
+        }
     }
 
     fn add_statement(&mut self, context: &Context<'_>, tokens: &[Token]) {
@@ -149,14 +176,19 @@ impl<'a> JobText<'a> {
         self.statements.push(statement);
     }
 
-    /// Splits a statement with `WITH ('connector' = …)`.
+    /// Splits a statement with `WITH ('connector' = …)`, a catalog, or a table that inherits its catalog's connector.
     fn add_options(&mut self, context: &Context<'_>, tokens: &[Token]) -> Option<Statement> {
         let start = tokens.windows(2).position(|pair| is_word(&pair[0], "WITH") && pair[1] == Token::LParen)? + 2;
         let end = start + tokens[start..].iter().position(|token| *token == Token::RParen)?;
         let options = tokens[start..end].split(|token| *token == Token::Comma);
         let texts: Vec<String> = options.clone().map(unquoted).collect();
         let get = |key: &str| texts.iter().find_map(|text| text.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned);
-        get("connector")?;
+        self.has_catalog |= is_word(&tokens[0], "CREATE") && is_word(&tokens[1], "CATALOG");
+        let inherits = get("connector").is_none();
+        if inherits && !self.has_catalog {
+            return None;
+        }
+        let get = |key: &str| if inherits && key == "connector" { Some(ICEBERG.to_owned()) } else { get(key) };
         let mut kept = Vec::new();
         for (option, text) in options.zip(&texts) {
             match text.split_once('=').map_or(Role::State, |(key, _)| Role::of_option(context.connectors, key, get)) {
@@ -164,6 +196,8 @@ impl<'a> JobText<'a> {
                 role => kept.push(self.add_clause(option, role)),
             }
         }
+        // Such a table may lack `WITH ()`, so adding its first runtime option must not add these tokens.
+        let (start, end) = if inherits { (start - 2, end + 1) } else { (start, end) };
         Some(Statement::WithOptions(spaced(&tokens[..start]), kept, spaced(&tokens[end..])))
     }
 
@@ -177,13 +211,14 @@ impl<'a> JobText<'a> {
         self.definition_with(&|_| Edit::Keep)
     }
 
-    pub(crate) fn identity(&self) -> String {
+    /// `hints` is what the OPTIONS hints mean for the state, which only planning can tell.
+    pub(crate) fn identity(&self, hints: &str) -> String {
         let edit = |at: usize| match self.clauses[at].role {
             Role::State => Edit::Keep,
             Role::AdjustableValue(_) => Edit::Value(""),
             Role::Adjustable(_) | Role::Runtime => Edit::Remove,
         };
-        self.write(&edit, &|reference, text| text.contains(reference))
+        self.write(&edit, hints, &|reference, text| text.contains(reference))
     }
 
     /// Definitions that the job may have had before its adjustable clauses were added or changed, the likeliest first. All have
@@ -216,12 +251,12 @@ impl<'a> JobText<'a> {
             let mut edited = self.clauses.iter().enumerate().filter(|(at, _)| !matches!(edit(*at), Edit::Keep));
             self.omitted.contains(reference) || edited.any(|(_, clause)| uses(clause))
         };
-        self.write(edit, &|reference, text| text.contains(reference) || !is_omitted(reference))
+        self.write(edit, &self.hints, &|reference, text| text.contains(reference) || !is_omitted(reference))
     }
 
     /// `keeps_variable` is given `${name}`, and the statements without spaces: outside of quotes a variable is several tokens.
-    fn write<'e>(&self, edit: &dyn Fn(usize) -> Edit<'e>, keeps_variable: &dyn Fn(&str, &str) -> bool) -> String {
-        let text: String = self.statements.iter().map(|statement| self.write_line(statement, edit)).collect();
+    fn write<'e>(&self, edit: &dyn Fn(usize) -> Edit<'e>, hints: &str, keeps_variable: &dyn Fn(&str, &str) -> bool) -> String {
+        let text = self.statements.iter().map(|statement| self.write_line(statement, edit)).collect::<String>() + hints;
         let dense = if self.variables.is_empty() { String::new() } else { text.replace(' ', "") };
         let variables: BTreeMap<_, _> =
             self.variables.iter().filter(|(name, _)| keeps_variable(&format!("${{{name}}}"), &dense)).collect();
@@ -271,6 +306,10 @@ fn subsets(items: &[usize]) -> Vec<Vec<usize>> {
     }
     subsets.sort_by_key(Vec::len);
     subsets
+}
+
+fn is_code(token: &Token) -> bool {
+    !matches!(token, Token::Whitespace(_) | Token::EOF)
 }
 
 fn is_word(token: &Token, word: &str) -> bool {

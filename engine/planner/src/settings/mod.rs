@@ -164,7 +164,7 @@ pub const SETTINGS: &[OptionSpec] = &[
         kind: OptionType::Duration,
         default: Some("10 s"),
         required: false,
-        doc: "Time between checkpoints, which bounds the work repeated after a crash. 10 ms to 1 d. Exactly-once sinks publish their rows at checkpoints.",
+        doc: "Time between checkpoints, which bounds the work repeated after a crash. 10 ms to 1 d. Exactly-once sinks publish their rows at checkpoints. With a Delta or Iceberg sink, the default is 60 s.",
     },
     OptionSpec {
         key: "state.require_bound",

@@ -144,8 +144,14 @@ pub(crate) fn is_secret(name: &str, value: &str) -> bool {
     let is_key = |kind: &&str| name.replace(['.', '-', '_'], "").contains(&format!("{kind}key"));
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split_once('@')).map(|(user, _)| user);
     (PARTS.iter().any(|part| name.contains(part)) || KEYS.iter().any(is_key)) && !name.ends_with("credentials-source")
+        || is_http_header(&name)
         || value.contains("password=")
         || authority.is_some_and(|user| user.contains(':'))
+}
+
+/// Whether an option is a header for a REST catalog, also of a nested source. Any header may carry a token.
+pub(crate) fn is_http_header(key: &str) -> bool {
+    key.starts_with("header.") || key.contains(".header.")
 }
 
 /// The options of a table that say what its state means, without secrets.

@@ -2,8 +2,11 @@
 
 use sqlparser::tokenizer::{Token, Tokenizer, Whitespace};
 
+use crate::connect::Options;
 use crate::error::Span;
 use crate::parse::dialect::TideraceDialect;
+use crate::parse::options_hint;
+use crate::parse::tokens::token_span;
 
 /// All tokens, as far as the text can be split. Their spans cover it without gaps.
 pub(crate) fn tokens(text: &str) -> Vec<(Token, Span)> {
@@ -21,6 +24,13 @@ pub(crate) fn tokens(text: &str) -> Vec<(Token, Span)> {
         (token.token, Span { start, end })
     });
     located.collect()
+}
+
+/// The options of a job's valid `OPTIONS` hints, before variables are substituted.
+#[must_use]
+pub fn options_hints(text: &str) -> Vec<Options> {
+    let hint = |(token, span): (Token, Span)| options_hint::parse(options_hint::text_of(&token)?, token_span(span)).ok();
+    tokens(text).into_iter().filter_map(hint).collect()
 }
 
 /// The `UID` hints of a job: where each is, and its name. Malformed ones were rejected when it was parsed.

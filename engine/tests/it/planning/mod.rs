@@ -1,5 +1,6 @@
 //! What the planner accepts, rejects and explains.
 
+mod catalogs;
 mod explain;
 mod fingerprints;
 mod large;

@@ -31,6 +31,8 @@ use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
+use crate::qualify::namespaces::Namespaces;
+use crate::qualify::{self, Qualified};
 use crate::runtime::Tuning;
 use crate::settings::compilation::Compilation;
 use crate::settings::edition::Edition;
@@ -89,8 +91,12 @@ struct ScriptPlanner<'o> {
     program: Option<&'o dyn Program>,
     session: Session,
     array_uses: ArrayUses,
+    namespaces: Namespaces,
+    hint_identity: String,
     catalog: Catalog,
     settings: Settings,
+    /// Whether `SET` has chosen `checkpoint.interval`.
+    is_interval_set: bool,
     tables: HashMap<String, PlannedTable>,
     sinks_of_own_columns: HashMap<String, (Options, Vec<usize>, Span)>,
     outputs: Vec<Output>,
@@ -127,26 +133,32 @@ fn plan_script(
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
     }
-    let defaults = s3::of_job(&options.config, &parsed.script.statements)?;
-    let unknown: Vec<_> = parsed
-        .script
-        .statements
-        .iter_mut()
-        .flat_map(|statement| resolve(statement, &options.secrets, connectors, &defaults))
-        .collect();
+    let Qualified { mut statements, namespaces, hint_identity } =
+        match qualify::job(parsed.script.statements, connectors, &options.config) {
+            Ok(qualified) => qualified,
+            Err(error) if parsed.errors.is_empty() => return Err(error.into()),
+            // A name may be missing only because its statement is invalid.
+            Err(_) => return Err(Diagnostics(parsed.errors)),
+        };
+    let defaults = s3::of_job(&options.config, &statements)?;
+    let mut unknown: Vec<_> =
+        statements.iter_mut().flat_map(|statement| resolve(statement, &options.secrets, connectors, &defaults)).collect();
+    // The tables of a catalog share its secrets.
+    unknown.sort_by_key(|error| error.span.map(|span| span.start));
+    unknown.dedup();
     if !unknown.is_empty() {
         parsed.errors.extend(unknown);
         return Err(Diagnostics(parsed.errors));
     }
     if edition != Edition::First {
-        parsed.script.statements.iter_mut().for_each(numbers::write_out_numbers);
+        statements.iter_mut().for_each(numbers::write_out_numbers);
     }
     let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
     let whole = Span { start: 0, end: text.len() };
     let mut session = Session::new(edition, rules).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
     let mut array_uses = ArrayUses::default();
-    parsed.script.statements.iter().flat_map(queries_of).for_each(|query| array_uses.add(&query.query));
+    statements.iter().flat_map(queries_of).for_each(|query| array_uses.add(&query.query));
     let mut planner = ScriptPlanner {
         text,
         options,
@@ -158,8 +170,11 @@ fn plan_script(
         program,
         session,
         array_uses,
+        namespaces,
+        hint_identity,
         catalog: Catalog::default(),
         settings,
+        is_interval_set: false,
         tables: HashMap::new(),
         sinks_of_own_columns: HashMap::new(),
         outputs: Vec::new(),
@@ -170,7 +185,7 @@ fn plan_script(
         views: Vec::new(),
         broken: parsed.broken,
     };
-    for statement in &parsed.script.statements {
+    for statement in &statements {
         if let Err(error) = planner.statement(statement) {
             let place = error.span.unwrap_or(statement.span);
             planner.reject(error.at(place));
@@ -230,7 +245,7 @@ impl ScriptPlanner<'_> {
         error.hint = error.hint.filter(|_| self.errors.len() < HINTED_ERRORS_MAX);
         let mentions_broken_name = || {
             let sql = error.span.and_then(|span| self.text.get(span.start..span.end)).unwrap_or_default();
-            self.broken.iter().any(|name| mentions(sql, name))
+            self.broken.iter().any(|name| mentions(sql, name) || error.message.contains(&format!("`{name}`")))
         };
         let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction) && mentions_broken_name();
         if !follows {
@@ -315,6 +330,7 @@ impl ScriptPlanner<'_> {
             }
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                self.is_interval_set |= is_checkpoint_interval(&set.key);
                 tuning::set(&mut self.tuning, &set.key, &set.value);
                 self.compilation = self.compilation.after(&set.key, &set.value);
                 if set.key.eq_ignore_ascii_case(version::SETTING) {
@@ -368,6 +384,7 @@ impl ScriptPlanner<'_> {
         match key {
             None => {
                 self.settings = fresh;
+                self.is_interval_set = false;
                 self.compilation = Compilation::configured(&self.options.config);
                 self.tuning = tuning::configured(&self.options.config);
                 self.version_setting = version::configured(&self.options.config);
@@ -433,7 +450,9 @@ impl ScriptPlanner<'_> {
                 Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
             }
         }
-        let unused_tables = self.tables.keys().filter(|name| self.user_of(name).is_none()).cloned().collect();
+        // The identity knows a table only by the last part of its name.
+        let is_unused = |name: &&String| self.user_of(name).is_none() && !self.namespaces.has_namesake(name);
+        let unused_tables = self.tables.keys().filter(is_unused).cloned().collect();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
         let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, (options, ..))| (name, options)));
         let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
@@ -468,6 +487,10 @@ impl ScriptPlanner<'_> {
                 notes.extend(warnings);
                 notes.extend(done.notes);
                 notes.extend(done.graph.link_sources());
+                if !self.is_interval_set && !self.options.config.keys().any(|key| is_checkpoint_interval(key)) {
+                    let preferred = done.graph.sinks().iter().filter_map(|(_, sink)| sink.checkpoint_interval()).max();
+                    self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
+                }
                 Ok(JobPlan {
                     graph: done.graph,
                     settings: self.settings,
@@ -486,6 +509,7 @@ impl ScriptPlanner<'_> {
                     withheld,
                     definition: self.options.definition(self.options.edition, version, self.text),
                     identity: String::new(),
+                    hint_identity: self.hint_identity,
                     unused_tables,
                     table_options,
                     uids,
@@ -508,10 +532,14 @@ impl ScriptPlanner<'_> {
     }
 }
 
+fn is_checkpoint_interval(key: &str) -> bool {
+    key.eq_ignore_ascii_case("checkpoint.interval")
+}
+
 /// The tables in the order of their statements.
 fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
     let mut tables: Vec<_> = tables.into_values().collect();
-    tables.sort_by_key(|table| table.def.span.start);
+    tables.sort_by_cached_key(|table| (table.def.span.start, table.def.name.clone()));
     let job_table = |PlannedTable { def, schema, .. }| JobTable {
         name: def.name,
         schema,

@@ -10,10 +10,11 @@ use super::assembly::Assembled;
 use super::{Destination, Output, ScriptPlanner};
 use crate::bind::{session_call, table, window_call};
 use crate::connect::memory::MemoryOutput;
-use crate::connect::{Connector, Options, SinkRef, TableSpec, connector, table_options};
+use crate::connect::{Options, SinkRef, TableSpec, connector, table_options};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::job::results::{QueryResult, ResultOrder};
 use crate::operators::materialize::ViewHandle;
+use crate::qualify::is_short_for;
 use crate::runtime::graph::Route;
 use crate::settings::OnError;
 use crate::settings::version::PlanRule;
@@ -198,9 +199,7 @@ impl ScriptPlanner<'_> {
         }
         // Dead letters of sinks come last, to stay compatible with checkpoints that lack them.
         for (name, nodes) in by_sink.into_iter().chain(sink::assign_policies(builder, sinks, &self.settings.on_error, first)) {
-            let found =
-                self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
-            let Some(found) = found.cloned() else {
+            let Some(found) = self.dead_letter_table(&name)?.cloned() else {
                 return Err(Diagnostic::new(
                     Code::UnknownTable,
                     format!("on_error = dead_letter({name}): table `{name}` does not exist"),
@@ -218,6 +217,21 @@ impl ScriptPlanner<'_> {
             done?;
         }
         Ok(())
+    }
+
+    /// The table in `dead_letter(name)`. Its catalog and database may be left out.
+    fn dead_letter_table(&self, name: &str) -> Result<Option<&String>> {
+        let all = || self.tables.keys();
+        let exact = all().find(|table| *table == name).or_else(|| all().find(|table| table.eq_ignore_ascii_case(name)));
+        let mut qualified = all().filter(|table| is_short_for(name, table));
+        match (exact, qualified.next(), qualified.next()) {
+            (None, Some(_), Some(_)) => Err(Diagnostic::new(
+                Code::AmbiguousName,
+                format!("on_error = dead_letter({name}): several tables have that name"),
+            )
+            .hint("write dead_letter(catalog.database.table)")),
+            (exact, only, _) => Ok(exact.or(only)),
+        }
     }
 
     fn target<'s>(&self, name: &str, sinks: &'s mut HashMap<String, Target>) -> Result<&'s Target> {
@@ -273,9 +287,7 @@ fn own_columns(
     program: Option<&dyn Program>,
 ) -> Result<Target> {
     let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
-    let spec = options.connectors().connector(connector_name).map(Connector::spec).ok_or_else(|| {
-        Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{connector_name}'")).at(options.span("connector"))
-    })?;
+    let spec = options.connectors().require(connector_name).map_err(|error| error.at(options.span("connector")))?.spec();
     let make = spec.sink.ok_or_else(|| {
         Diagnostic::new(Code::InvalidOption, format!("cannot write to `{name}`: connector '{}' only supports reading", spec.name))
             .at(span)

@@ -22,8 +22,16 @@ use crate::stream::properties::{ChangeKind, Stream};
 use crate::stream::row_identity;
 
 /// Metadata that all changes of a row have in common.
-const STABLE_METADATA: &[&str] =
-    &["database_name", "schema_name", "table_name", "topic", "source.database", "source.schema", "source.table"];
+const STABLE_METADATA: &[&str] = &[
+    "database_name",
+    "schema_name",
+    "table_name",
+    "collection_name",
+    "topic",
+    "source.database",
+    "source.schema",
+    "source.table",
+];
 /// The values of `scan.startup.mode` that skip the rows from before the job.
 const MIDSTREAM_MODES: &[&str] = &["latest-offset", "committed-offset", "timestamp", "specific-offsets"];
 

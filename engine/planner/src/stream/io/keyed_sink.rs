@@ -87,22 +87,40 @@ pub(crate) fn insert(
     Ok(())
 }
 
-/// Gives one sink to the statements that write one keyed table, if any of them retracts rows. Call after the last statement.
+/// Gives one sink to the statements that write one keyed table, if any of them retracts rows or the sink needs each key's rows in
+/// order. Call after the last statement.
 pub(crate) fn merge_inserts(builder: &mut Builder<'_>) -> Result<()> {
     for mut inserts in std::mem::take(&mut builder.changelogs.inserts).into_values() {
-        let Some(first) = inserts.iter().position(|insert| insert.sink.is_none()) else { continue };
+        let retracting = inserts.iter().position(|insert| insert.sink.is_none());
+        if retracting.is_none() && !sink::needs_key_order(&inserts[0].table) {
+            continue;
+        }
         for insert in &mut inserts {
             // Nodes can't be removed, so the sink of an append-only statement now passes its rows on.
             let Some(id) = insert.sink else { continue };
             let schema = builder.plan[insert.rows.stream.node].schema.clone();
             let node = &mut builder.plan[id];
             (node.op, node.name, node.schema) = (StreamOp::Union, format!("{}#{id}", StreamOp::Union.name_prefix()), schema);
+            node.inputs.iter_mut().for_each(|edge| edge.route = Route::Local);
             (node.text.details, node.text.keys) = (Vec::new(), Vec::new());
             (insert.rows.stream.node, insert.rows.stream.port) = (id, PORT_MAIN);
         }
-        builder.statement = inserts[first].span;
-        write_keyed(builder, &inserts, first)?;
+        builder.statement = inserts[retracting.unwrap_or(0)].span;
+        match retracting {
+            Some(first) => write_keyed(builder, &inserts, first)?,
+            None => write_united(builder, &inserts)?,
+        }
     }
+    Ok(())
+}
+
+/// Adds one sink for append-only statements that write whole rows.
+fn write_united(builder: &mut Builder<'_>, inserts: &[Insert]) -> Result<()> {
+    let Insert { table, emission, span, .. } = &inserts[0];
+    let schema = unqualified(&table.schema).map_err(|e| builder.refuse(&e))?;
+    let rows = builder.union(inserts.iter().map(|insert| insert.rows.stream.clone()).collect(), &schema)?;
+    let node = sink::write(builder, rows, table, emission, *span)?;
+    inserts.iter().for_each(|insert| insert.mark_times(builder, node));
     Ok(())
 }
 

@@ -323,7 +323,7 @@ pub(crate) fn write_with_deletes(
             && rank::is_partitioned_by(builder, &placed, &key)
             && !(may_merge_keys && builder.uses(PlanRule::UpsertMaterialize))
     };
-    let stays = mode == ChangelogMode::Append || key.is_empty() || is_partitioned();
+    let stays = mode == ChangelogMode::Append && !needs_key_order(target) || key.is_empty() || is_partitioned();
     let route = if stays { Route::Local } else { Route::Hash(key.clone()) };
     let mut info = NodeInfo::default()
         .changes(placed.kind)
@@ -356,6 +356,11 @@ pub(crate) fn write_with_deletes(
     Ok(node)
 }
 
+/// Whether even appended rows of one key must pass through one writer: a commit of all writers' files cannot tell which came last.
+pub(super) fn needs_key_order(target: &Target) -> bool {
+    target.sink.commits_globally() && target.sink.stores_by_key()
+}
+
 /// The sink's column names with the stream's nullability.
 fn sink_schema(sink: &SchemaRef, stream: &Schema) -> SchemaRef {
     let fields: Vec<Field> = sink
@@ -385,6 +390,12 @@ pub(crate) fn changelog(
     }
     let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::SinkKind, what).at(span).hint(hint));
     let can = |mode| target.sink.accepts(mode);
+    // A lake table has no formats: its key decides whether it takes updates.
+    let remedy = match (target.sink.commits_globally(), emission.mode) {
+        (true, EmissionMode::Changes) => "remove EMIT CHANGES and declare PRIMARY KEY (…) NOT ENFORCED on the sink",
+        (true, _) => "declare PRIMARY KEY (…) NOT ENFORCED on the sink and leave upserts enabled",
+        (false, _) => "use a changelog format such as 'format' = 'debezium-json'",
+    };
     match emission.mode {
         EmissionMode::OnUpdate | EmissionMode::Every(_) => {
             if key.is_empty() {
@@ -402,18 +413,18 @@ pub(crate) fn changelog(
             }
             refuse(
                 format!("`{}` ({}) does not support upserts", target.name, target.connector),
-                "use a changelog format such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
+                &format!("{remedy}, or EMIT ON WINDOW CLOSE"),
             )
         }
         _ if can(ChangelogMode::Retract) => Ok((ChangelogMode::Retract, key)),
         EmissionMode::Changes => refuse(
             format!("`{}` ({}) does not support EMIT CHANGES, which retracts rows", target.name, target.connector),
-            "use a changelog format such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
+            &format!("{remedy}, or EMIT ON WINDOW CLOSE"),
         ),
         _ if can(ChangelogMode::Upsert) && !key.is_empty() => Ok((ChangelogMode::Upsert, key)),
         _ => refuse(
             format!("the query updates or deletes rows, but `{}` ({}) is append-only", target.name, target.connector),
-            "use a changelog format such as 'format' = 'debezium-json', or group by a window, whose rows are final (EMIT ON WINDOW CLOSE)",
+            &format!("{remedy}, or group by a window, whose rows are final (EMIT ON WINDOW CLOSE)"),
         ),
     }
 }

@@ -1,0 +1,110 @@
+//! The hint `OPTIONS('key' = 'value', …)` after a table's name.
+//!
+//! sqlparser would skip it as a comment. So it becomes a marker in front of the name, `marker.db.t`, which is valid wherever a table
+//! can be named.
+
+use sqlparser::ast::{Ident, ObjectName};
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+
+use super::dialect::TideraceDialect;
+use super::keyword::is_word;
+use super::marker::marker;
+use super::options;
+use super::script::{Parsed, Stop, expect_end, expect_word};
+use super::tokens::span_of;
+use crate::connect::Options;
+use crate::error::{Code, Diagnostic, Result};
+
+pub(crate) const NAME: &str = "OPTIONS";
+const MARKER: &str = marker!("options");
+const FORM: &str = "write FROM t /*+ OPTIONS('key' = 'value') */ AS alias, or INSERT INTO t /*+ OPTIONS('key' = 'value') */";
+
+/// The text after the `+`, if `token` is an OPTIONS hint.
+pub(crate) fn text_of(token: &Token) -> Option<&str> {
+    let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token else { return None };
+    let text = comment.strip_prefix('+')?;
+    text.trim_start().get(..NAME.len())?.eq_ignore_ascii_case(NAME).then_some(text)
+}
+
+/// Parses the text of the hint at `span`.
+pub(crate) fn parse(text: &str, span: sqlparser::tokenizer::Span) -> Result<Options> {
+    let tokens = Tokenizer::new(&TideraceDialect, text).tokenize().unwrap_or_default();
+    let tokens = tokens.into_iter().map(|token| TokenWithSpan::new(token, span)).collect();
+    let mut parser = Parser::new(&TideraceDialect).with_tokens_with_locations(tokens);
+    let mut read = || -> Parsed<Options> {
+        expect_word(&mut parser, NAME)?;
+        let options = options::parse(&mut parser)?;
+        expect_end(&parser)?;
+        Ok(options)
+    };
+    let error = match read() {
+        Ok(options) if !options.contains("connector") => return Ok(options),
+        Ok(_) => Diagnostic::new(Code::InvalidOption, "the OPTIONS hint cannot change 'connector'").hint("create another table"),
+        Err(Stop::Known(error)) => *error,
+        Err(Stop::Syntax(_)) => Diagnostic::new(Code::Syntax, "the OPTIONS hint expects keys with values").hint(FORM),
+    };
+    Err(error.at(span_of(span)))
+}
+
+/// Turns the OPTIONS hints of a statement into markers, and removes invalid ones.
+pub(crate) fn adapt(tokens: Vec<TokenWithSpan>, errors: &mut Vec<Diagnostic>) -> Vec<TokenWithSpan> {
+    let mut out = Vec::with_capacity(tokens.len());
+    for token in tokens {
+        let Some(text) = text_of(&token.token) else {
+            out.push(token);
+            continue;
+        };
+        match table_name_start(&out).ok_or_else(misplaced).and_then(|start| parse(text, token.span).map(|_| start)) {
+            Ok(start) => {
+                let marker = [Token::make_word(&format!("{MARKER}{text}"), Some('`')), Token::Period];
+                out.splice(start..start, marker.map(|part| TokenWithSpan::new(part, token.span)));
+            }
+            Err(error) => errors.push(error.at(span_of(token.span))),
+        }
+    }
+    out
+}
+
+/// Where the name at the end of `tokens` starts, if it may be that of a table and has no hint yet.
+fn table_name_start(tokens: &[TokenWithSpan]) -> Option<usize> {
+    let all = tokens.iter().map(|token| &token.token).enumerate();
+    let mut backwards = all.rev().filter(|(_, token)| !matches!(token, Token::Whitespace(_)));
+    loop {
+        let ((start, name), (_, before)) = (backwards.next()?, backwards.next()?);
+        if !matches!(name, Token::Word(word) if !word.value.starts_with(MARKER)) || is_word(name, "SELECT") {
+            return None;
+        }
+        if *before != Token::Period {
+            let is_keyword = ["FROM", "JOIN", "INTO", "TABLE"].iter().any(|word| is_word(before, word));
+            return (is_keyword || matches!(before, Token::Comma | Token::LParen)).then_some(start);
+        }
+    }
+}
+
+pub(crate) fn is_marker(part: &Ident) -> bool {
+    part.value.starts_with(MARKER)
+}
+
+/// The marker of a name that has a hint.
+pub(crate) fn marker_of(name: &ObjectName) -> Option<&Ident> {
+    name.0.first()?.as_ident().filter(|first| is_marker(first))
+}
+
+/// Removes the hint from a name, and returns its options.
+pub(crate) fn take(name: &mut ObjectName) -> Result<Option<Options>> {
+    let Some(marker) = marker_of(name) else { return Ok(None) };
+    let options = parse(&marker.value[MARKER.len()..], marker.span)?;
+    name.0.remove(0);
+    Ok(Some(options))
+}
+
+pub(crate) fn misplaced() -> Diagnostic {
+    Diagnostic::new(Code::UnknownHint, "the OPTIONS hint must directly follow the name of a table that is read or written")
+        .hint(FORM)
+}
+
+pub(crate) fn not_a_table(name: &str) -> Diagnostic {
+    Diagnostic::new(Code::UnknownHint, format!("the OPTIONS hint does not apply to `{name}`, which is not a declared table"))
+        .hint("put it after the name of a table from CREATE TABLE")
+}

@@ -1,0 +1,68 @@
+//! The options of `CREATE CATALOG`.
+
+use crate::connect::table_options::unknown_options;
+use crate::connect::{Connectors, Options};
+use crate::error::{Code, Diagnostic, Result};
+use crate::parse::catalog::ICEBERG;
+
+const TYPES: &str = "supported types: 'iceberg', 'delta-catalog', 'generic_in_memory'";
+/// The options that describe the catalog itself, and so are not passed to its tables.
+const OWN_KEYS: &[&str] = &["type", "default-database", "property-version", "cache-enabled"];
+
+#[derive(Debug)]
+pub(super) enum CatalogType {
+    InMemory,
+    Delta,
+    /// With the options that its tables inherit.
+    Iceberg(Box<Options>),
+}
+
+impl CatalogType {
+    pub(super) fn read(options: &Options, connectors: &Connectors) -> Result<Self> {
+        options.required("type").map_err(|error| error.hint(TYPES))?;
+        options.choice("property-version", &["1"])?;
+        if options.bool("cache-enabled")? == Some(true) {
+            return Err(options.invalid("cache-enabled", "cannot be true: tables are not cached").hint("remove the option"));
+        }
+        let rest = options.clone().without(OWN_KEYS);
+        match name_in(options, "type")?.unwrap_or_default().to_ascii_lowercase().as_str() {
+            ICEBERG => iceberg(rest, connectors).map_err(|error| error.clone().at(error.span.or(options.span("type")))),
+            "delta-catalog" => {
+                let hint = "a metastore is not supported; give each table its 'table-path'";
+                options.choice("catalog-type", &["in-memory"]).map_err(|error| error.hint(hint))?;
+                refuse_options(&rest.without(&["catalog-type"]), "a Delta catalog").map(|()| Self::Delta)
+            }
+            "generic_in_memory" => refuse_options(&rest, "an in-memory catalog").map(|()| Self::InMemory),
+            other => Err(Diagnostic::new(Code::Unsupported, format!("catalog type '{other}' is not supported"))
+                .at(options.span("type"))
+                .hint(TYPES)),
+        }
+    }
+}
+
+fn iceberg(options: Options, connectors: &Connectors) -> Result<CatalogType> {
+    if let Some(key) = ["connector", "catalog-database", "catalog-table"].into_iter().find(|key| options.contains(key)) {
+        return Err(options.invalid(key, "belongs to a table, not to a catalog").hint("remove the option"));
+    }
+    connectors.require(ICEBERG)?;
+    let mut options = options.with("connector", ICEBERG);
+    options.set_connectors(connectors);
+    let unknown = unknown_options(&options).into_iter().next();
+    unknown.map_or_else(|| Ok(CatalogType::Iceberg(Box::new(options))), Err)
+}
+
+pub(super) fn default_database(options: &Options) -> Result<String> {
+    Ok(name_in(options, "default-database")?.unwrap_or_else(|| "default".to_owned()))
+}
+
+/// A value that the plan depends on, and that therefore cannot be a secret.
+fn name_in(options: &Options, key: &str) -> Result<Option<String>> {
+    options.parsed(key, "a name", |text| (!text.is_empty()).then(|| text.to_owned()))
+}
+
+pub(super) fn refuse_options(options: &Options, owner: &str) -> Result<()> {
+    options.iter().next().map_or(Ok(()), |(key, _)| {
+        let message = format!("option '{key}' is not supported for {owner}");
+        Err(Diagnostic::new(Code::UnknownOption, message).at(options.span(key)).hint("remove the option"))
+    })
+}
