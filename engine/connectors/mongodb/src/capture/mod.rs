@@ -1,0 +1,96 @@
+//! The thread that reads the collection. After an outage it resumes from its last delivery, as a new run would.
+
+mod collection;
+mod event;
+mod output;
+mod snapshot;
+mod stream;
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::JobRun;
+
+use crate::client::{Attempt, Fault, Monitor, TICK};
+use crate::offset::{Offset, Progress};
+use crate::options::{Settings, Start};
+use collection::Collection;
+pub use output::Delivery;
+use output::Output;
+
+/// Deliveries between the thread and the reader.
+const DELIVERIES_MAX: usize = 1;
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The driver's futures are large.
+const STACK_BYTES: usize = 8 << 20;
+
+pub fn start(settings: Arc<Settings>, offset: Offset, run: &JobRun, monitor: Arc<Monitor>) -> Result<Receiver<Result<Delivery>>> {
+    let (sender, deliveries) = sync_channel(DELIVERIES_MAX);
+    // The thread and the reader each hold one more delivery.
+    let bytes_max = run.buffer_bytes / (DELIVERIES_MAX + 2);
+    spawn(move || {
+        let output = Output::new(&settings, offset, bytes_max, &sender, &monitor);
+        if let Err(fault) = output.and_then(|mut output| read_with_retries(&settings, &monitor, &mut output)) {
+            drop(sender.send(Err(fault.diagnose(&settings.server, &settings.namespace))));
+        }
+    })?;
+    Ok(deliveries)
+}
+
+/// Fails if the collection was replaced, or the oplog no longer reaches back to `offset`.
+pub fn check_resumable(settings: Arc<Settings>, offset: Offset) -> Result<()> {
+    if offset.collection.is_none() || settings.start == Start::Snapshot {
+        return Ok(());
+    }
+    // The caller may be on an async runtime, where another one cannot block.
+    let thread = spawn(move || {
+        Collection::open(&settings, offset.collection.as_deref(), Arc::default(), 0)
+            .and_then(|collection| stream::open(&collection, &offset, None).map(drop))
+            .map_err(|fault| fault.diagnose(&settings.server, &settings.namespace))
+    })?;
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>> {
+    let thread = std::thread::Builder::new().name("mongodb-cdc".into()).stack_size(STACK_BYTES).spawn(work);
+    thread.map_err(|error| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {error}")))
+}
+
+fn read_with_retries(settings: &Settings, monitor: &Arc<Monitor>, output: &mut Output<'_>) -> Attempt<()> {
+    let mut has_connected = output.offset.collection.is_some();
+    loop {
+        let collection = Collection::open(settings, output.offset.collection.as_deref(), monitor.clone(), output.failures);
+        has_connected |= collection.is_ok();
+        let why = match collection.and_then(|collection| read(&collection, output)) {
+            // A server that has never answered is more likely a mistake than an outage.
+            Err(Fault::Unavailable(why)) if has_connected => why,
+            Err(Fault::SnapshotExpired) => "it has no snapshot to read from".to_owned(),
+            outcome => return outcome,
+        };
+        let until = Instant::now() + (BACKOFF_MIN * (1 << output.failures.min(8))).min(BACKOFF_MAX);
+        output.roll_back(format!("{}, which is unavailable: {why}", settings.server))?;
+        while Instant::now() < until {
+            monitor.check()?;
+            std::thread::sleep(TICK);
+        }
+    }
+}
+
+fn read(collection: &Collection<'_>, output: &mut Output<'_>) -> Attempt<()> {
+    output.offset.collection = Some(collection.uuid.clone());
+    let start = collection.settings.start;
+    if output.offset.progress != Progress::Complete {
+        match start {
+            Start::Initial | Start::Snapshot => snapshot::read(collection, output)?,
+            Start::Latest => output.offset.time = collection.opened_at,
+            Start::After(time) => output.offset.time = time,
+        }
+        output.offset.progress = Progress::Complete;
+        output.deliver()?;
+    }
+    if start == Start::Snapshot { Ok(()) } else { stream::follow(collection, output, None) }
+}
