@@ -1,0 +1,216 @@
+//! A table in a folder, without a server. Whoever creates `metadata/v<N>.metadata.json` has committed version N.
+
+use std::fs;
+use std::io::Read as _;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use bytes::Bytes;
+use flate2::read::GzDecoder;
+use iceberg::spec::{FormatVersion, MetadataLog, SortOrder, TableMetadataBuilder};
+use iceberg::{TableRequirement, TableUpdate};
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_lake::store::{Access, Entry, READ_BYTES_MAX, Store, is_local};
+use tiderace_lake::table::Outcome;
+
+use super::{Catalog, NewTable, Snapshots};
+use crate::error::{corrupt_file, unsupported};
+use crate::metadata::history::History;
+use crate::metadata::properties::{DELETE_OLD_METADATA, METADATA_CODEC, OLD_METADATA_MAX};
+use crate::metadata::schema::rejected;
+use crate::metadata::{Metadata, location_of};
+use crate::recent::lock;
+
+const SUFFIX: &str = ".metadata.json";
+const HINT: &str = "version-hint.text";
+/// How often a load starts again because newer commits have replaced what it found.
+const LOADS_MAX: usize = 20;
+
+pub(super) struct Hadoop {
+    store: Store,
+    root: String,
+    access: Access,
+    known: Mutex<Option<Version>>,
+    has_conditional_writes: OnceLock<()>,
+}
+
+#[derive(Clone)]
+struct Version {
+    number: u64,
+    file: Entry,
+    metadata: Arc<Metadata>,
+}
+
+impl Hadoop {
+    pub fn new(store: Store, root: String, access: Access) -> Self {
+        Self { store, root, access, known: Mutex::default(), has_conditional_writes: OnceLock::new() }
+    }
+
+    fn location(&self, name: &str) -> String {
+        format!("{}/metadata/{name}", self.root)
+    }
+
+    fn file(&self, number: u64) -> String {
+        self.location(&format!("v{number}{SUFFIX}"))
+    }
+
+    fn number_of(&self, location: &str) -> Option<u64> {
+        let name = location.strip_prefix(&self.location("v"))?.trim_end_matches(".gz");
+        name.strip_suffix(SUFFIX)?.trim_end_matches(".gz").parse().ok().filter(|number| *number < u64::MAX)
+    }
+
+    /// The hint may be behind, missing or half written.
+    fn hint(&self) -> Result<Option<u64>> {
+        Ok(self.store.get_if_exists(&self.location(HINT))?.and_then(|text| str::from_utf8(&text).ok()?.trim().parse().ok()))
+    }
+
+    /// Some readers trust the hint, so a slow writer must not leave an old one.
+    fn write_hint(&self, mut number: u64) -> Result<()> {
+        loop {
+            self.store.put(&self.location(HINT), &number.to_string().into())?;
+            number += 1;
+            if self.store.head(&self.file(number))?.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn still_exists(&self, version: &Version) -> Result<bool> {
+        Ok(self.store.head(&version.file.location)?.as_ref() == Some(&version.file))
+    }
+
+    /// The next version may also be missing because it is old and was deleted, but then this one was deleted before it.
+    fn is_newest(&self, version: &Version) -> Result<bool> {
+        let Version { number, .. } = *version;
+        Ok(self.store.head(&self.file(number + 1))?.is_none() && self.hint()? <= Some(number) && self.still_exists(version)?)
+    }
+
+    fn find_newest(&self) -> Result<Option<Version>> {
+        for _ in 0..LOADS_MAX {
+            let mut newest = None;
+            self.store.list_after(&self.location(""), "v", &mut |file| {
+                newest = newest.take().max(self.number_of(&file.location).map(|number| (number, file.location)));
+                Ok(())
+            })?;
+            let Some((number, location)) = newest else { return self.check_not_in_catalog().map(|()| None) };
+            if let (Some(file), Some(content)) = (self.store.head(&location)?, self.store.get_if_exists(&location)?) {
+                return Ok(Some(Version { number, file, metadata: Arc::new(parse(&content, &location)?) }));
+            }
+        }
+        Err(Diagnostic::new(self.access.unavailable(), "its metadata files are deleted before they can be read")
+            .hint(format!("raise the table property '{OLD_METADATA_MAX}'")))
+    }
+
+    /// Only such a table's catalog knows which of its files was committed.
+    fn check_not_in_catalog(&self) -> Result<()> {
+        self.store.list(&self.location(""), &mut |file| {
+            if file.location.ends_with(SUFFIX) && self.number_of(&file.location).is_none() {
+                return Err(unsupported("opening a catalog's table by its folder").hint("use 'catalog-type' = 'rest'"));
+            }
+            Ok(())
+        })
+    }
+
+    /// Some S3 services ignore the condition, so two writers would overwrite each other's commits.
+    fn check_conditional_writes(&self) -> Result<()> {
+        if !is_local(&self.root) && self.has_conditional_writes.get().is_none() {
+            let probe = self.location(&format!(".probe-{}", uuid::Uuid::new_v4()));
+            self.store.put(&probe, &Bytes::from("1"))?;
+            let is_overwritten = self.store.put_if_absent(&probe, &Bytes::from("2"))?;
+            self.store.delete(&probe)?;
+            if is_overwritten {
+                return Err(unsupported("an S3 service without conditional writes").hint("use 'catalog-type' = 'rest'"));
+            }
+            self.has_conditional_writes.get_or_init(|| ());
+        }
+        Ok(())
+    }
+
+    fn delete_old_files(&self, files: &[MetadataLog]) {
+        let locations = files.iter().filter_map(|old| location_of(&old.metadata_file).ok());
+        if let Err(error) = locations.filter(|it| self.number_of(it).is_some()).try_for_each(|it| self.store.delete(&it)) {
+            tracing::warn!("an old metadata file remains: {error}");
+        }
+    }
+}
+
+impl Catalog for Hadoop {
+    fn table_name(&self) -> String {
+        self.root.clone()
+    }
+
+    fn load(&self, _: Snapshots) -> Result<Option<Arc<Metadata>>> {
+        let mut known = lock(&self.known);
+        if !known.as_ref().map_or(Ok(false), |version| self.is_newest(version))? {
+            *known = self.find_newest()?;
+            // A writer may have been killed between its commit and its hint.
+            if let (Some(version), Access::Write) = (&*known, self.access)
+                && self.hint()? != Some(version.number)
+            {
+                self.write_hint(version.number)?;
+            }
+        }
+        Ok(known.as_ref().map(|version| version.metadata.clone()))
+    }
+
+    fn create(&self, NewTable { schema, spec, mut properties }: NewTable) -> Result<()> {
+        self.check_conditional_writes()?;
+        // Each file repeats the history, so keeping all of them takes quadratic space.
+        properties.entry(DELETE_OLD_METADATA.to_owned()).or_insert_with(|| true.to_string());
+        let location = if is_local(&self.root) { format!("file://{}", self.root) } else { self.root.clone() };
+        let table = TableMetadataBuilder::new(schema, spec, SortOrder::unsorted_order(), location, FormatVersion::V2, properties);
+        let metadata =
+            Metadata::new(table.and_then(TableMetadataBuilder::build).map_err(rejected)?.metadata, History::default())?;
+        if self.find_newest()?.is_none() && self.store.put_if_absent(&self.file(1), &metadata.to_json()?.into())? {
+            self.write_hint(1)?;
+        }
+        Ok(())
+    }
+
+    fn commit(&self, base: &Arc<Metadata>, _: Vec<TableRequirement>, updates: Vec<TableUpdate>) -> Result<Outcome> {
+        let mut known = lock(&self.known);
+        let Some(old) = known.clone().filter(|old| Arc::ptr_eq(&old.metadata, base)) else { return Ok(Outcome::Unconfirmed) };
+        let (number, mut metadata) = (old.number + 1, base.updated(updates)?);
+        let obsolete = log_previous(&mut metadata, &old)?;
+        let (location, content) = (self.file(number), metadata.to_json()?.into());
+        // After a long pause the name may be free again, because that version has been committed and deleted.
+        if !(self.is_newest(&old)? && self.store.put_if_absent(&location, &content)? && self.still_exists(&old)?) {
+            return Ok(Outcome::Unconfirmed);
+        }
+        self.write_hint(number)?;
+        *known = self.store.head(&location)?.map(|file| Version { number, file, metadata: Arc::new(metadata) });
+        self.delete_old_files(&obsolete);
+        Ok(Outcome::Committed)
+    }
+
+    fn check_writable(&self, metadata: &Metadata) -> Result<()> {
+        // Other writers would give the same version another name.
+        if let Some(codec) = metadata.property(METADATA_CODEC).filter(|codec| !codec.eq_ignore_ascii_case("none")) {
+            return Err(unsupported(format!("writing with '{METADATA_CODEC}' = '{codec}'")).hint("set the property to 'none'"));
+        }
+        let resolve = |folder: &str| fs::canonicalize(folder).unwrap_or_else(|_| folder.into());
+        let root = &metadata.layout.root;
+        if *root != self.root && resolve(root) != resolve(&self.root) {
+            return Err(unsupported(format!("writing to a table that was moved or copied from '{root}'"))
+                .hint("its metadata still names the old files: insert its rows into a new table"));
+        }
+        self.check_conditional_writes()
+    }
+}
+
+/// Adds a version to the log of metadata files, and returns those to delete.
+fn log_previous(metadata: &mut Metadata, old: &Version) -> Result<Vec<MetadataLog>> {
+    let kept = metadata.parsed(OLD_METADATA_MAX)?.unwrap_or(100_usize).max(1);
+    let deletes = metadata.parsed(DELETE_OLD_METADATA)?.unwrap_or(false);
+    let files = &mut metadata.history.files;
+    files.push(MetadataLog { metadata_file: old.metadata.path_of(&old.file.location), timestamp_ms: old.metadata.updated_ms() });
+    Ok(files.drain(..files.len().saturating_sub(kept)).filter(|_| deletes).collect())
+}
+
+fn parse(content: &[u8], location: &str) -> Result<Metadata> {
+    if !content.starts_with(&[0x1f, 0x8b]) {
+        return Metadata::parse(content, location);
+    }
+    let mut json = Vec::new();
+    GzDecoder::new(content).take(READ_BYTES_MAX).read_to_end(&mut json).map_err(|error| corrupt_file(location, error))?;
+    Metadata::parse(&json, location)
+}

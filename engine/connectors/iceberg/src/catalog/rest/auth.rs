@@ -1,0 +1,150 @@
+//! Logs in to a REST catalog.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use object_store::aws::AwsAuthorizer;
+use object_store::client::HttpRequest;
+use reqwest::{Body, Request, RequestBuilder};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::OptionType::{Bool, Choice, Text};
+use tiderace_connect::connect::{OptionSpec, Options};
+
+use super::http::{Http, finish, parse_url};
+use crate::catalog::option;
+use crate::recent::lock;
+
+const TYPE: &str = "rest.auth.type";
+const TOKEN: &str = "token";
+const CREDENTIAL: &str = "credential";
+const SERVER: &str = "oauth2-server-uri";
+const SIGV4: &str = "rest.sigv4-enabled";
+const SERVICE: &str = "rest.signing-name";
+const REGION: &str = "rest.signing-region";
+
+const TYPES: &[&str] = &["none", "oauth2", "sigv4"];
+/// The lifetime of a token that states none, or a longer one.
+const LIFETIME_MAX_S: u64 = 3600;
+
+pub(crate) const OPTIONS: &[OptionSpec] = &[
+    option(TYPE, Choice(TYPES), None, "How to log in. Default: what the other options imply."),
+    option(TOKEN, Text, None, "A fixed bearer token."),
+    option(CREDENTIAL, Text, None, "`client-id:secret`, to get and renew OAuth tokens."),
+    option(SERVER, Text, None, "The OAuth token endpoint. Default: `v1/oauth/tokens` below `uri`."),
+    option("scope", Text, Some("catalog"), "The scope of OAuth tokens."),
+    option("audience", Text, None, "The audience of OAuth tokens."),
+    option("resource", Text, None, "The resource of OAuth tokens."),
+    option(SIGV4, Bool, Some("false"), "Sign requests to the catalog with the AWS credentials."),
+    option(SERVICE, Text, Some("execute-api"), "The service to sign for, such as `glue` or `s3tables`."),
+    option(REGION, Text, None, "The region to sign for; required for signing."),
+];
+
+pub(super) enum Auth {
+    None,
+    Token(String),
+    OAuth(OAuth),
+    SigV4 { service: String, region: String },
+}
+
+impl Auth {
+    /// `api` is the catalog's URL up to its version.
+    pub fn read(options: &Options, api: &str) -> Result<Self> {
+        let declared = options.choice(TYPE, TYPES)?;
+        let signs = options.bool(SIGV4)?.unwrap_or(declared == Some("sigv4"));
+        let (kind, auth) = match (options.text(TOKEN), options.text(CREDENTIAL), signs) {
+            (None, None, false) => ("none", Self::None),
+            (Some(token), None, false) => ("oauth2", Self::Token(token.trim().to_owned())),
+            (None, Some(credential), false) => ("oauth2", Self::OAuth(OAuth::read(options, credential.trim(), api)?)),
+            (None, None, true) => {
+                let service = aws_name(options, SERVICE, options.text(SERVICE).unwrap_or("execute-api"))?;
+                ("sigv4", Self::SigV4 { service, region: aws_name(options, REGION, options.required(REGION)?)? })
+            }
+            _ => {
+                let message = format!("only one of '{TOKEN}', '{CREDENTIAL}' and '{SIGV4}' may be set");
+                return Err(Diagnostic::new(Code::InvalidOption, message));
+            }
+        };
+        if declared.is_some_and(|declared| declared != kind) {
+            return Err(options.invalid(TYPE, format!("contradicts the other options, which imply '{kind}'")));
+        }
+        Ok(auth)
+    }
+
+    pub fn authorize(&self, http: &Http, request: RequestBuilder) -> Result<Request> {
+        match self {
+            Self::None => finish(request),
+            Self::Token(token) => finish(request.bearer_auth(token)),
+            Self::OAuth(oauth) => finish(request.bearer_auth(oauth.token(http)?)),
+            Self::SigV4 { service, region } => {
+                let (credential, mut request) = (http.store.aws_credential()?, finish(request)?);
+                let mut signed = HttpRequest::new(request.body().and_then(Body::as_bytes).unwrap_or_default().to_vec().into());
+                *signed.method_mut() = request.method().clone();
+                *signed.uri_mut() = request.url().as_str().parse().map_err(Diagnostic::internal)?;
+                *signed.headers_mut() = request.headers().clone();
+                AwsAuthorizer::new(&credential, service, region).authorize(&mut signed, None);
+                *request.headers_mut() = signed.into_parts().0.headers;
+                Ok(request)
+            }
+        }
+    }
+
+    /// Drops a token that was rejected. `false`: there is no other to try.
+    pub fn forget(&self) -> bool {
+        let Self::OAuth(oauth) = self else { return false };
+        *lock(&oauth.token) = None;
+        true
+    }
+}
+
+fn aws_name(options: &Options, key: &str, name: &str) -> Result<String> {
+    let is_valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if is_valid { Ok(name.to_owned()) } else { Err(options.invalid(key, "must consist of letters, digits and hyphens")) }
+}
+
+/// The client credentials grant.
+pub(super) struct OAuth {
+    url: String,
+    form: Vec<(&'static str, String)>,
+    /// With the time to renew it.
+    token: Mutex<Option<(String, Instant)>>,
+}
+
+impl OAuth {
+    fn read(options: &Options, credential: &str, api: &str) -> Result<Self> {
+        let (id, secret) = credential.split_once(':').map_or((None, credential), |(id, secret)| (Some(id), secret));
+        let form = [
+            ("grant_type", Some("client_credentials")),
+            ("client_id", id),
+            ("client_secret", Some(secret)),
+            ("scope", options.text("scope").or(Some("catalog"))),
+            ("audience", options.text("audience")),
+            ("resource", options.text("resource")),
+        ];
+        Ok(Self {
+            url: options.text(SERVER).map_or_else(|| Ok(format!("{api}/oauth/tokens")), |url| parse_url(options, SERVER, url))?,
+            form: form.into_iter().filter_map(|(key, value)| Some((key, value?.to_owned()))).collect(),
+            token: Mutex::default(),
+        })
+    }
+
+    fn token(&self, http: &Http) -> Result<String> {
+        #[derive(Deserialize)]
+        struct Grant {
+            access_token: String,
+            #[serde(default)]
+            expires_in: Json,
+        }
+        let mut known = lock(&self.token);
+        if let Some((token, _)) = known.as_ref().filter(|(_, renew_at)| Instant::now() < *renew_at) {
+            return Ok(token.clone());
+        }
+        let response = http.send("get an OAuth token", |client| finish(client.post(&self.url).form(&self.form)))?;
+        let grant: Grant =
+            response.json().map_err(|error| error.hint(format!("check '{CREDENTIAL}', 'scope' and '{SERVER}'")))?;
+        let lifetime = Duration::from_secs(grant.expires_in.as_u64().unwrap_or(LIFETIME_MAX_S).min(LIFETIME_MAX_S));
+        *known = Some((grant.access_token.clone(), Instant::now() + lifetime / 2));
+        Ok(grant.access_token)
+    }
+}

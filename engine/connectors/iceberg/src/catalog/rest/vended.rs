@@ -1,0 +1,43 @@
+//! The S3 options and temporary keys that a catalog hands out with a table.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use tiderace_lake::store::VendedOptions;
+
+use crate::metadata::now_ms;
+
+/// Not every catalog says when its keys expire. Those of AWS last at least 15 minutes.
+const RENEWAL_MAX: Duration = Duration::from_secs(300);
+/// Spares a catalog that hands out keys at the end of their life.
+const RENEWAL_MIN: Duration = Duration::from_secs(1);
+
+pub(super) type Properties = BTreeMap<String, String>;
+
+#[derive(Deserialize)]
+pub(super) struct Credential {
+    prefix: String,
+    config: Properties,
+}
+
+pub(super) struct Vended {
+    pub options: VendedOptions,
+    renew_at: Instant,
+}
+
+impl Vended {
+    /// Adds the most specific of the credentials for a folder.
+    pub fn new(mut options: Properties, credentials: Vec<Credential>, folder: &str) -> Self {
+        let folder = format!("{folder}/");
+        let fitting = credentials.into_iter().filter(|it| folder.starts_with(&it.prefix.replacen("s3a:", "s3:", 1)));
+        options.extend(fitting.max_by_key(|it| it.prefix.len()).into_iter().flat_map(|it| it.config));
+        let end_ms = options.get("s3.session-token-expires-at-ms").and_then(|text| text.parse::<u64>().ok());
+        let half_life = end_ms.map_or(RENEWAL_MAX, |end_ms| Duration::from_millis(end_ms.saturating_sub(now_ms() as u64) / 2));
+        Self { options: options.into(), renew_at: Instant::now() + half_life.clamp(RENEWAL_MIN, RENEWAL_MAX) }
+    }
+
+    pub fn is_due(&self) -> bool {
+        Instant::now() >= self.renew_at
+    }
+}

@@ -1,0 +1,12 @@
+//! The connector through SQL, against the reference REST catalog, pyiceberg, Polars and Iceberg's Java library.
+#![allow(clippy::unwrap_used)]
+
+#[macro_use]
+mod peer;
+
+mod catalog;
+mod maintenance;
+mod reads;
+mod refusals;
+mod table;
+mod writes;

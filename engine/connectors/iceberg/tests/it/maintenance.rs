@@ -1,0 +1,86 @@
+//! Metadata stays small, and cleaning removes nothing that is needed.
+
+use std::fs;
+use std::io::Write as _;
+
+use serde_json::json;
+
+use crate::table::{KEYED, PLAIN, Table, assert_fails, commit};
+
+const AGE: &str = "history.expire.max-snapshot-age-ms";
+
+#[test]
+fn manifests_are_merged_and_old_metadata_files_deleted() {
+    skip_without_peer!();
+    let table = Table::local().with("auto-compaction", false).with("write.metadata.previous-versions-max", 3);
+    let job = table.writer(PLAIN);
+    (10..90).for_each(|k| commit(&job, k, "a"));
+    job.finish().unwrap();
+    let expected = Vec::from_iter((10..90).map(|k| format!("{k}|a")));
+    assert_eq!(peer!(rows(table.name) -> Vec<String>), expected);
+    let metadata = table.metadata();
+    assert_eq!(table.with("end-snapshot-id", &metadata["current-snapshot-id"]).read(PLAIN).unwrap(), expected);
+    assert_eq!(metadata["snapshots"].as_array().unwrap().len(), 80);
+    assert!(peer!(manifest_count(table.name) -> usize) <= 16);
+    assert_eq!(table.files("metadata", ".json").len(), 4);
+}
+
+#[test]
+fn expiry_deletes_exactly_the_files_that_no_tag_or_branch_needs() {
+    skip_without_peer!();
+    let table = Table::rest("db.expiry");
+    table.insert(KEYED, "(1, 'tagged'), (2, 'kept')").unwrap();
+    peer!(foreign.tag(table.name, "first"));
+    table.insert(KEYED, "(1, 'forked')").unwrap();
+    peer!(foreign.append_to_branch(table.name));
+    // The second run needs the marker, whose snapshot has expired by then.
+    for values in [["a", "b", "c"], ["d", "e", "f"]] {
+        let job = table.with(AGE, 1).writer(KEYED);
+        values.iter().for_each(|v| commit(&job, 1, v));
+        job.stop().unwrap();
+        table.insert(KEYED, "(3, 'other')").unwrap();
+    }
+    assert!(peer!(check_files_and_count_snapshots(table.name) -> usize) <= 5);
+    table.assert_all_read(PLAIN, &["1|f", "2|kept", "3|other"]);
+    assert_eq!(table.with("tag", "first").read(PLAIN).unwrap(), ["1|tagged", "2|kept"]);
+    assert_eq!(table.with("branch", "side").read(PLAIN).unwrap(), ["1|forked", "2|kept", "9|foreign"]);
+}
+
+#[test]
+fn expiry_obeys_the_properties_and_the_retention_of_the_branch() {
+    let table = Table::local().with(AGE, 1);
+    for k in 0..5 {
+        table.with("gc.enabled", false).insert(KEYED, &format!("(1, '{k}')")).unwrap();
+    }
+    let first = table.with("snapshot-id", &table.metadata()["snapshots"][0]["snapshot-id"]);
+    assert_eq!(first.read(PLAIN).unwrap(), ["1|0"]);
+    table.edit(|metadata| metadata["refs"]["main"]["min-snapshots-to-keep"] = json!(3));
+    table.with("gc.enabled", true).insert(KEYED, "(1, 'last')").unwrap();
+    assert_eq!(table.metadata()["snapshot-log"].as_array().unwrap().len(), 3);
+    assert_eq!(table.files("data", ".parquet").len(), 3);
+    assert_fails(first.read(PLAIN), "TR-3302", "snapshot");
+}
+
+#[test]
+fn a_writer_does_not_reuse_the_name_of_a_deleted_version() {
+    let table = Table::local().with("write.metadata.previous-versions-max", 1);
+    let job = table.writer(PLAIN);
+    commit(&job, 0, "a");
+    for k in 1..5 {
+        table.insert(PLAIN, &format!("({k}, 'a')")).unwrap();
+    }
+    fs::write(table.hint(), "1").unwrap();
+    commit(&job, 5, "a");
+    job.finish().unwrap();
+    assert_eq!(table.read("(k INT)").unwrap().join(" "), "0 1 2 3 4 5");
+}
+
+#[test]
+fn compressed_metadata_is_found_without_a_hint() {
+    let table = Table::local();
+    table.insert(PLAIN, "(1, 'a')").unwrap();
+    let file = fs::File::create(table.metadata_file().replace(".metadata.json", ".gz.metadata.json")).unwrap();
+    write!(flate2::write::GzEncoder::new(file, flate2::Compression::fast()), "{}", table.metadata()).unwrap();
+    [table.metadata_file(), table.hint()].iter().try_for_each(fs::remove_file).unwrap();
+    assert_eq!(table.read(PLAIN).unwrap(), ["1|a"]);
+}
