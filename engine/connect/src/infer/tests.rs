@@ -15,7 +15,7 @@ fn found(name: &str, content: impl AsRef<[u8]>) -> (String, String) {
 fn told(table: &FoundTable) -> (String, String) {
     let columns: Vec<String> = table.columns.iter().map(|column| format!("{} {}", quoted(&column.name), column.kind)).collect();
     let options: Vec<String> = table.options.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    (columns.join(", "), format!("{} {}", table.format, options.join(" ")).trim().to_owned())
+    (columns.join(", "), format!("{} {}", table.format.unwrap(), options.join(" ")).trim().to_owned())
 }
 
 fn assert_found(name: &str, content: impl AsRef<[u8]>, columns: &str, options: &str) {
