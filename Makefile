@@ -25,16 +25,19 @@ help: ## Show this list
 setup: ## Check for the compiler and tools; as root, install missing Debian packages
 	@.ci/setup
 
-services: ## Also install the servers that connector tests use: Kafka, a schema registry, PostgreSQL, Redis, an S3 store
+services: ## Also install the servers and the readers of lake tables that connector tests use
 	@.ci/setup services
 	@e2e/services/kafka.sh install
 	@e2e/services/schema-registry.sh install
 	@e2e/services/postgres.sh install
 	@e2e/services/redis.sh install
 	@e2e/services/s3.sh install
+	@e2e/services/mongodb.sh install
+	@e2e/services/iceberg-rest.sh install
+	@e2e/services/lake-tools.sh install
 
-run: setup ## Build in release mode and run an example job
-	cargo build --release --locked --bin tiderace
+run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg and MongoDB)
+	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
 	@echo
 	$(TIDERACE) run examples/bids-by-channel.yaml -D events=$(EVENTS)
 	@examples/what-next $(TIDERACE)
@@ -54,7 +57,8 @@ test-crate: ## Run one crate's unit and integration tests (CRATE=planner, option
 check-format:
 	cargo fmt --all --check
 
-lint: ## Run clippy on all code
+lint: ## Run clippy on all code, and ruff on the Python of the lake tests
+	e2e/services/lake-tools.sh lint
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 
 rustdoc:
@@ -165,9 +169,10 @@ bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka b
 	cargo build --release --locked --bin tiderace
 	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
 
-bench-lakes: setup ## Measure lookups and upserts with a local Redis
+bench-lakes: setup ## Measure the Delta and Iceberg sinks, and Redis (LAKES="appends upserts" selects)
 	cargo build --release --locked --bin tiderace
-	engine/connectors/redis/bench $(TIDERACE)
+	e2e/services/lake-tools.sh python engine/connectors/lake/bench.py $(TIDERACE) $(LAKES)
+	$(if $(LAKES),,engine/connectors/redis/bench $(TIDERACE))
 
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace

@@ -18,6 +18,12 @@ const FEATURES: &[fn(Connectors) -> Connectors] = &[
     tiderace_postgres::register,
     #[cfg(feature = "redis")]
     tiderace_redis::register,
+    #[cfg(feature = "delta")]
+    tiderace_delta::register,
+    #[cfg(feature = "iceberg")]
+    tiderace_iceberg::register,
+    #[cfg(feature = "mongodb")]
+    tiderace_mongodb::register,
     #[cfg(feature = "schemas")]
     tiderace_schemas::register,
 ];

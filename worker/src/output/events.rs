@@ -16,12 +16,16 @@ use super::layout::printable;
 
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
-const TARGETS: [(&str, Level); 8] = [
+const TARGETS: [(&str, Level); 12] = [
     ("tiderace_connect", Level::WARN),
     ("tiderace_hybrid", Level::INFO),
     ("tiderace_kafka", Level::INFO),
     ("tiderace_postgres", Level::INFO),
     ("tiderace_redis", Level::INFO),
+    ("tiderace_lake", Level::INFO),
+    ("tiderace_delta", Level::INFO),
+    ("tiderace_iceberg", Level::INFO),
+    ("tiderace_mongodb", Level::INFO),
     ("tiderace_runtime::checkpoint::remote", Level::WARN),
     ("tiderace_runtime::cores::affinity", Level::WARN),
     ("tiderace_schemas", Level::INFO),

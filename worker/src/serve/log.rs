@@ -16,9 +16,10 @@ use crate::cli::args::ServeArgs;
 /// invalid filter. Has no effect if logging is already set up.
 pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Exporter>, String> {
     let filter = &arguments.log_filter;
-    // openraft logs every missed heartbeat as an error. The cluster crate logs what matters.
-    let raft = if filter.contains("openraft") { "" } else { "openraft=off," };
-    let filter = EnvFilter::try_new(format!("{raft}{}", with_engine_crates(filter)))
+    // openraft logs every missed heartbeat as an error, and delta_kernel every snapshot. Our crates log what matters.
+    let noisy = ["openraft", "delta_kernel"].into_iter().filter(|name| !filter.contains(name));
+    let silenced: String = noisy.flat_map(|name| [name, "=off,"]).collect();
+    let filter = EnvFilter::try_new(format!("{silenced}{}", with_engine_crates(filter)))
         .map_err(|error| format!("invalid log filter '{filter}': {error}"))?;
     let lines = tracing_subscriber::fmt::layer()
         .json()

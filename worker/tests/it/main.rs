@@ -3,6 +3,8 @@
 
 mod answers;
 mod book;
+#[cfg(feature = "full")]
+mod catalogs;
 mod checkpoints;
 mod diff;
 mod editions;

@@ -134,6 +134,13 @@ codes! {
     ChangesGone = 3272, User, "Required changes are no longer in the database";
     CapturedTableChanged = 3273, User, "Captured table was truncated, dropped or altered";
     CommitMismatch = 3274, User, "Database and checkpoint disagree on the last commit";
+    TableUnsupported = 3300, User, "Lake table uses an unsupported feature";
+    TableChanged = 3301, User, "Lake table was replaced or changed incompatibly";
+    SnapshotGone = 3302, User, "Snapshot is not in the lake table";
+    TableCorrupt = 3303, User, "Corrupt lake table metadata";
+    CatalogRefused = 3304, User, "Catalog rejected the login or request";
+    TableMismatch = 3305, User, "Declaration does not match the lake table";
+    PreparedFilesGone = 3306, User, "Files were deleted before their commit";
     // --- storage
     StateCorrupt = 4000, Fatal, "Corrupt state";
     StateUnavailable = 4001, Retryable, "Cannot read or write state";

@@ -1,14 +1,16 @@
 //! A table's client: listings and requests for whole objects.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AwsCredential};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{GetOptions, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode};
 use tokio::sync::Semaphore;
 
 use super::failure::{Failure, Kind};
@@ -22,19 +24,25 @@ use crate::error::{Code, Diagnostic, Result};
 /// How many blocks all readers of a client may request before they need them.
 const BLOCKS_AHEAD_MAX: usize = 32;
 
+/// Options from a catalog, which it replaces when their credentials expire.
+type Vended = Arc<BTreeMap<String, String>>;
+type Vendor = Box<dyn Fn() -> Result<Vended> + Send + Sync>;
+
 /// Its calls block, and take keys from the root of the bucket.
-pub(crate) struct Client {
+pub struct Client {
     /// The table's path.
     pub location: Location,
-    pub retries: Retries,
+    pub retries: Arc<Retries>,
     pub(super) read_ahead: Arc<Semaphore>,
     config: Config,
-    store: OnceLock<Result<AmazonS3>>,
+    vendor: Option<Vendor>,
+    /// With the options that it was made from.
+    store: Mutex<Option<(Vended, AmazonS3)>>,
 }
 
 /// One version of an object.
 #[derive(Debug)]
-pub(crate) struct Object {
+pub struct Object {
     pub(super) client: Arc<Client>,
     pub(super) meta: ObjectMeta,
 }
@@ -42,8 +50,13 @@ pub(crate) struct Object {
 impl Client {
     /// Does no I/O and needs no credentials, so that a job can be planned anywhere.
     pub fn new(location: Location, config: Config, access: Access) -> Arc<Self> {
+        Self::sharing(location, config, Arc::new(Retries::new(access)), None)
+    }
+
+    /// One of several clients of a table. `vendor` is asked before each attempt.
+    pub fn sharing(location: Location, config: Config, retries: Arc<Retries>, vendor: Option<Vendor>) -> Arc<Self> {
         let read_ahead = Arc::new(Semaphore::new(BLOCKS_AHEAD_MAX));
-        Arc::new(Self { location, retries: Retries::new(access), read_ahead, config, store: OnceLock::new() })
+        Arc::new(Self { location, retries, read_ahead, config, vendor, store: Mutex::default() })
     }
 
     pub fn status(&self) -> ConnectorStatus {
@@ -53,11 +66,25 @@ impl Client {
 
     /// Visits the objects whose keys start with `prefix`. A folder marker appears as an empty object, without its last slash.
     pub fn list(self: &Arc<Self>, prefix: &str, visit: &mut dyn FnMut(Object) -> Result<()>) -> Result<(), Failure> {
+        self.list_after(prefix, None, visit)
+    }
+
+    /// [`Self::list`], starting after a key.
+    pub fn list_after(
+        self: &Arc<Self>,
+        prefix: &str,
+        after: Option<&str>,
+        visit: &mut dyn FnMut(Object) -> Result<()>,
+    ) -> Result<(), Failure> {
         let (action, mut page_token) = (format!("list '{}'", self.location), None);
         loop {
             let page = self.send(&action, |store| {
                 let prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
-                let options = PaginatedListOptions { page_token: page_token.clone(), ..PaginatedListOptions::default() };
+                let options = PaginatedListOptions {
+                    page_token: page_token.clone(),
+                    offset: after.map(str::to_owned),
+                    ..PaginatedListOptions::default()
+                };
                 async move { store.list_paginated(prefix.as_deref(), options).await }
             })?;
             for meta in page.result.objects {
@@ -76,10 +103,58 @@ impl Client {
             let path = Path::parse(key);
             async move { store.head(&path?).await }
         });
-        match found {
-            Err(failure) if failure.kind == Kind::NoObject => Ok(None),
-            found => Ok(Some(Object { client: self.clone(), meta: found? })),
-        }
+        Ok(if_exists(found)?.map(|meta| Object { client: self.clone(), meta }))
+    }
+
+    /// An object that is never replaced and whose size is known. Sends no request.
+    pub fn immutable_object(self: &Arc<Self>, key: &str, size: u64) -> Result<Object> {
+        let location = Path::parse(key).map_err(|error| Diagnostic::new(Code::PathNotFound, error.to_string()))?;
+        let meta = ObjectMeta { location, size, last_modified: chrono::DateTime::UNIX_EPOCH, e_tag: None, version: None };
+        Ok(Object { client: self.clone(), meta })
+    }
+
+    /// An object or a part of it, if it exists, with one request.
+    pub fn get(&self, key: &str, range: Option<Range<u64>>, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
+        if_exists(self.send(&format!("read '{}'", self.location.url_of(key)), |store| {
+            let (path, options) =
+                (Path::parse(key), GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() });
+            async move {
+                let found = store.get_opts(&path?, options).await?;
+                let length = found.range.end - found.range.start;
+                if length > bytes_max {
+                    let source = format!("{length} bytes exceed the limit of {bytes_max}").into();
+                    return Err(object_store::Error::Generic { store: "S3", source });
+                }
+                found.bytes().await
+            }
+        }))
+    }
+
+    /// Creates an object. `false`: it exists or is being created, perhaps by an attempt whose answer was lost.
+    pub fn put_if_absent(&self, key: &str, content: &Bytes) -> Result<bool, Failure> {
+        self.write(|store| {
+            let (path, content) = (Path::parse(key), content.clone());
+            async move {
+                match store.put_opts(&path?, content.into(), PutMode::Create.into()).await {
+                    Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                    written => written.map(|_| true),
+                }
+            }
+        })
+    }
+
+    /// Removes an object, if it exists.
+    pub fn delete(&self, key: &str) -> Result<(), Failure> {
+        let deleted = self.write(|store| {
+            let path = Path::parse(key);
+            async move { store.delete(&path?).await }
+        });
+        if_exists(deleted).map(drop)
+    }
+
+    /// The current credentials, to sign requests to other AWS services.
+    pub fn credential(&self) -> Result<Arc<AwsCredential>, Failure> {
+        self.send("get AWS credentials", |store| async move { store.credentials().get_credential().await })
     }
 
     /// Creates or replaces an object with one request.
@@ -117,14 +192,32 @@ impl Client {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        Attempt::start(request(self.store.get_or_init(|| self.connect()).clone()?))
+        Attempt::start(request(self.store()?))
     }
 
-    fn connect(&self) -> Result<AmazonS3> {
+    fn store(&self) -> Result<AmazonS3> {
+        let vended = self.vendor.as_ref().map(|vendor| vendor()).transpose()?.unwrap_or_default();
+        let mut current = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, store)) = current.as_ref().filter(|(used, _)| *used == vended) {
+            return Ok(store.clone());
+        }
+        let store = self.connect(&self.config.with_vended(&vended)?)?;
+        *current = Some((vended, store.clone()));
+        Ok(store)
+    }
+
+    fn connect(&self, config: &Config) -> Result<AmazonS3> {
         let environment = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        store::builder(&self.location.bucket, &self.config, &environment.collect::<Vec<_>>())?.build().map_err(|error| {
+        store::builder(&self.location.bucket, config, &environment.collect::<Vec<_>>())?.build().map_err(|error| {
             Diagnostic::new(Code::InvalidOption, error.to_string()).hint("check the AWS_* environment variables")
         })
+    }
+}
+
+fn if_exists<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.kind == Kind::NoObject => Ok(None),
+        result => result.map(Some),
     }
 }
 

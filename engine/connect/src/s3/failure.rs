@@ -9,7 +9,7 @@ use crate::error::{Code, Diagnostic};
 
 /// What a caller can do about a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// The same request may succeed later.
     Transient,
     Denied,
@@ -26,7 +26,7 @@ pub(crate) enum Kind {
 
 /// A failed request.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub struct Failure {
     pub kind: Kind,
     pub error: Diagnostic,
 }
@@ -58,7 +58,7 @@ impl From<Failure> for Diagnostic {
 }
 
 /// The failed request behind an I/O error. It says nothing about the content, so it must never count as a damaged file.
-pub(crate) fn failure_in(error: &io::Error) -> Option<Diagnostic> {
+pub fn failure_in(error: &io::Error) -> Option<Diagnostic> {
     error.get_ref()?.downcast_ref().cloned()
 }
 

@@ -7,7 +7,7 @@ const SCHEMES: [&str; 3] = ["s3", "s3a", "s3p"];
 
 /// An object, or a prefix that acts as a folder.
 #[derive(Clone, Debug)]
-pub(crate) struct Location {
+pub struct Location {
     pub bucket: String,
     /// Not percent-encoded, and without a slash at either end. Empty for the whole bucket.
     pub key: String,

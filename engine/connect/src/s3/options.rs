@@ -31,7 +31,7 @@ const fn flag(key: &'static str, default: Option<&'static str>, doc: &'static st
 }
 
 /// The options of every table on S3.
-pub(crate) const OPTIONS: &[OptionSpec] = &[
+pub const OPTIONS: &[OptionSpec] = &[
     text(ENDPOINT[0], "URL of an S3-compatible service. Default: AWS_ENDPOINT_URL, or Amazon S3."),
     text(REGION[0], "The bucket's region. Default: AWS_REGION, or us-east-1."),
     flag(PATH_STYLE[0], None, "Put the bucket in the URL's path instead of its host name. Default: true with an endpoint."),
@@ -59,7 +59,7 @@ pub(super) enum Login<'a> {
 
 /// Checked values, by the main spelling of their options.
 #[derive(Clone, Default)]
-pub(crate) struct Config(BTreeMap<&'static str, String>);
+pub struct Config(BTreeMap<&'static str, String>);
 
 impl Config {
     /// Reads a table's options, with the job's settings as defaults. Does no I/O, and ignores the environment.
@@ -77,14 +77,29 @@ impl Config {
                 }
             }
         }
-        // A table's login replaces the job's as a whole, so that its keys don't get another login's token.
-        let has_login = !matches!(config.login()?, Login::Environment);
+        config.with_defaults(options.settings())
+    }
+
+    /// Adds defaults in any spelling, and ignores other keys.
+    pub(super) fn with_vended(&self, vended: &BTreeMap<String, String>) -> Result<Self> {
+        let mut defaults = BTreeMap::new();
+        // Only the user may have the instance's credentials used.
+        for (key, value) in vended.iter().filter(|(key, value)| !key.eq_ignore_ascii_case(INSTANCE_ROLE[0]) && !value.is_empty())
+        {
+            add_setting(&mut defaults, key, value)?;
+        }
+        self.clone().with_defaults(&defaults)
+    }
+
+    fn with_defaults(mut self, defaults: &BTreeMap<String, String>) -> Result<Self> {
+        // A login replaces the default one as a whole, so that its keys don't get another login's token.
+        let has_login = !matches!(self.login()?, Login::Environment);
         for names in SERVICE.iter().chain(LOGIN.iter().filter(|_| !has_login)) {
-            if let Some(value) = options.settings().get(names[0]) {
-                config.0.entry(names[0]).or_insert_with(|| value.clone());
+            if let Some(value) = defaults.get(names[0]) {
+                self.0.entry(names[0]).or_insert_with(|| value.clone());
             }
         }
-        Ok(config)
+        Ok(self)
     }
 
     pub(super) fn endpoint(&self) -> Option<&str> {

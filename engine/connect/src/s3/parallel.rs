@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maps items on up to `threads_max` threads, this one included, and keeps their order. No item is begun after an error.
-pub(crate) fn in_parallel<T: Sync, R: Send + Sync, E: Send + Sync>(
+pub fn in_parallel<T: Sync, R: Send + Sync, E: Send + Sync>(
     items: &[T],
     threads_max: usize,
     work: impl Fn(&T) -> Result<R, E> + Sync,

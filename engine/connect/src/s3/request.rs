@@ -9,6 +9,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
+use futures::TryFutureExt as _;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::AbortHandle;
 
@@ -39,19 +40,30 @@ fn unpin() {
 
 /// Whether a client belongs to a source or to a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     Read,
     Write,
 }
 
+impl Access {
+    /// The code of a failed request.
+    pub fn unavailable(self) -> Code {
+        if self == Self::Read { Code::SourceUnavailable } else { Code::SinkUnavailable }
+    }
+}
+
 /// One attempt in flight. Dropping it cancels it.
 pub(super) struct Attempt<T> {
-    response: Receiver<object_store::Result<T>>,
+    response: Receiver<Result<T, (Kind, String)>>,
     task: AbortHandle,
 }
 
 impl<T: Send + 'static> Attempt<T> {
     pub fn start(request: impl Future<Output = object_store::Result<T>> + Send + 'static) -> Result<Self> {
+        Self::spawn(async { request.await.map_err(|error| classify(&error)) })
+    }
+
+    fn spawn(request: impl Future<Output = Result<T, (Kind, String)>> + Send + 'static) -> Result<Self> {
         let runtime = RUNTIME.as_ref().map_err(|error| Diagnostic::internal(format!("cannot start the S3 client: {error}")))?;
         let (sender, response) = sync_channel(1);
         Ok(Self { response, task: runtime.spawn(async move { drop(sender.send(request.await)) }).abort_handle() })
@@ -59,8 +71,8 @@ impl<T: Send + 'static> Attempt<T> {
 
     /// Waits briefly for a clean-up, whose failure does no harm.
     pub fn finish_cleanup(self) {
-        if let Ok(Err(error)) = self.response.recv_timeout(PAUSE_MAX) {
-            tracing::debug!("cannot clean up on S3: {}", classify(&error).1);
+        if let Ok(Err((_, reason))) = self.response.recv_timeout(PAUSE_MAX) {
+            tracing::debug!("cannot clean up on S3: {reason}");
         }
     }
 }
@@ -71,9 +83,9 @@ impl<T> Drop for Attempt<T> {
     }
 }
 
-/// The retries of one client.
+/// The retries of one table.
 #[derive(Debug)]
-pub(crate) struct Retries {
+pub struct Retries {
     access: Access,
     run: Mutex<Option<JobRun>>,
     is_unlimited: AtomicBool,
@@ -82,7 +94,7 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
-    pub(super) fn new(access: Access) -> Self {
+    pub fn new(access: Access) -> Self {
         Self { access, run: Mutex::default(), is_unlimited: AtomicBool::new(false), waits: Mutex::default() }
     }
 
@@ -104,8 +116,17 @@ impl Retries {
         self.access == Access::Read && lock(&self.run).as_ref().is_some_and(JobRun::is_stopped)
     }
 
-    pub(super) fn reason(&self) -> Option<String> {
+    pub fn reason(&self) -> Option<String> {
         lock(&self.waits).values().min().cloned()
+    }
+
+    /// Sends a request to a service other than S3. The future's error is the reason of a transient failure.
+    pub fn request<T: Send + 'static, F>(&self, action: &str, hint: &str, mut start: impl FnMut() -> Result<F>) -> Result<T>
+    where
+        F: Future<Output = Result<T, String>> + Send + 'static,
+    {
+        self.run(action, || Attempt::spawn(start()?.map_err(|reason| (Kind::Transient, reason))))
+            .map_err(|failure| if failure.kind == Kind::Transient { failure.error.hint(hint) } else { failure.error })
     }
 
     /// Waits for attempts from `start` until one succeeds or fails for good. `action` completes "cannot …".
@@ -132,8 +153,7 @@ impl Retries {
             }
             let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME_MAX;
             if kind != Kind::Transient || !(has_time || self.is_unlimited.load(Ordering::Relaxed)) || !self.sleep(pause) {
-                let code = if self.access == Access::Read { Code::SourceUnavailable } else { Code::SinkUnavailable };
-                return Err(Failure::new(kind, code, action, &reason));
+                return Err(Failure::new(kind, self.access.unavailable(), action, &reason));
             }
             pause = PAUSE_MAX.min(pause * 2);
         }
@@ -144,7 +164,7 @@ impl Retries {
         let began = Instant::now();
         while !self.is_aborted() {
             match attempt.response.recv_timeout(POLL_INTERVAL) {
-                Ok(response) => return response.map_err(|error| classify(&error)),
+                Ok(response) => return response,
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err((Kind::Denied, "an AWS_* variable or a token file has invalid characters".to_owned()));
                 }
@@ -157,7 +177,7 @@ impl Retries {
     }
 
     /// Sleeps for a random half or more of `time`, so that throttled clients spread out. `false`: the job ends.
-    fn sleep(&self, time: Duration) -> bool {
+    pub fn sleep(&self, time: Duration) -> bool {
         let end = Instant::now() + time * (50 + (RandomState::new().hash_one(0) % 50) as u32) / 100;
         while !self.is_aborted() && !self.is_stopped() {
             if Instant::now() >= end {

@@ -22,14 +22,14 @@ const REQUESTS_MAX: usize = 4;
 const RESTARTS_MAX: usize = 3;
 
 /// A complete local file, and its key.
-pub(crate) struct Upload {
+pub struct Upload {
     pub file: PathBuf,
     pub bytes: u64,
     pub key: String,
 }
 
 /// Each object appears atomically, in any order, and replaces one of its key.
-pub(crate) fn upload_all(client: &Client, uploads: &[Upload]) -> Result<()> {
+pub fn upload_all(client: &Client, uploads: &[Upload]) -> Result<()> {
     let (small, large): (Vec<_>, Vec<_>) = uploads.iter().partition(|upload| upload.bytes <= PART_BYTES);
     in_parallel(&small, REQUESTS_MAX, |upload| client.put(&upload.key, &upload.read(0, PART_BYTES)?))?;
     Ok(large.iter().try_for_each(|upload| upload.multipart(client))?)

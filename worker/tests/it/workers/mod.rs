@@ -6,7 +6,13 @@ mod hints;
 mod hybrid;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "full")]
+mod lake_sources;
+#[cfg(feature = "full")]
+mod lakes;
 mod local;
+#[cfg(feature = "mongodb")]
+mod mongodb;
 mod orders;
 mod pods;
 #[cfg(feature = "postgres")]
