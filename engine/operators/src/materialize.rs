@@ -11,6 +11,7 @@
 //! The answer is a copy that is charged to the reader, not to the shard. At the last mark the content is copied once more and
 //! stays readable as long as a handle lives, unless [`ViewHandle::set_keeps_final_rows`] turns that off.
 
+mod feed;
 mod migration;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,9 @@ use arrow::datatypes::SchemaRef;
 use foldhash::HashMap;
 use tiderace_storage::{Shard, TableId};
 
+use self::feed::Feed;
+#[doc(hidden)]
+pub use self::feed::FeedLane;
 use super::chain::render_row;
 use super::row_weights::{RowCodec, RowWeights};
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowAccounts, SLICE_ROWS};
@@ -58,6 +62,8 @@ struct Shared {
     cores: OnceLock<usize>,
     keeps_final_rows: AtomicBool,
     parts: Mutex<BTreeMap<CoreId, Part>>,
+    key: OnceLock<Vec<usize>>,
+    indexes: Mutex<Vec<(String, Vec<usize>)>>,
 }
 
 #[derive(Debug)]
@@ -90,7 +96,31 @@ impl ViewHandle {
     pub fn new(name: impl Into<String>, schema: SchemaRef) -> Self {
         let parts = Mutex::new(BTreeMap::new());
         let keeps_final_rows = AtomicBool::new(true);
-        Self { shared: Arc::new(Shared { name: name.into(), schema, cores: OnceLock::new(), keeps_final_rows, parts }) }
+        let (cores, key, indexes) = Default::default();
+        Self { shared: Arc::new(Shared { name: name.into(), schema, cores, keeps_final_rows, parts, key, indexes }) }
+    }
+
+    /// Sets the columns that identify a row. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_key(&self, columns: Vec<usize>) {
+        self.shared.key.get_or_init(|| columns);
+    }
+
+    /// The columns that identify a row; empty if none are known.
+    #[must_use]
+    pub fn key(&self) -> &[usize] {
+        self.shared.key.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Adds an order in which the view is served. It is no part of the job's state.
+    pub fn add_index(&self, name: &str, columns: Vec<usize>) {
+        self.shared.indexes.lock().unwrap_or_else(PoisonError::into_inner).push((name.to_owned(), columns));
+    }
+
+    /// The name and columns of each index.
+    #[must_use]
+    pub fn indexes(&self) -> Vec<(String, Vec<usize>)> {
+        self.shared.indexes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Its name.
@@ -324,6 +354,8 @@ pub struct Materialize {
     keeps_copy: bool,
     /// See [`Part::unstarted`].
     unstarted: Option<Arc<()>>,
+    /// Dropped once the view is known not to be served.
+    feed: Option<Feed>,
 }
 
 /// An instance that was only made to restore state may be of a core that the job doesn't have, so it must not leave a part.
@@ -387,7 +419,14 @@ impl Materialize {
             collected: Vec::new(),
             keeps_copy: false,
             unstarted: Some(unstarted),
+            feed: None,
         })
+    }
+
+    /// Sends the view to the lane that `open` returns for its name. Planned views have no declared key, and only those are sent.
+    #[doc(hidden)]
+    pub fn feed_to(&mut self, open: impl FnOnce(&str) -> Box<dyn FeedLane>) {
+        self.feed = self.keyed.is_none().then(|| Feed::new(open(self.handle.name())));
     }
 
     /// Accepts new requests, and rejects those for past epochs.
@@ -447,7 +486,38 @@ impl Operator for Materialize {
         Ok(())
     }
 
+    fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        self.feed.take_if(|feed| !feed.lane.is_wanted());
+        if let Some(feed) = &mut self.feed {
+            match feed.prepare(&mut self.rows, cx.shard)? {
+                Progress::Done => feed.lane.rows(cx.epoch, rest.clone())?,
+                unfinished => return Ok(unfinished),
+            }
+        }
+        self.on_delta(port, rest.take(), cx, out).map(|()| Progress::Done)
+    }
+
+    fn as_view(&mut self) -> Option<&mut Materialize> {
+        Some(self)
+    }
+
+    fn is_woken(&self) -> bool {
+        true
+    }
+
+    fn outage(&self) -> Option<(String, String)> {
+        let is_stalled = self.feed.as_ref()?.lane.is_stalled();
+        is_stalled.then(|| (self.handle.name().to_owned(), "worker 0 to merge the changes of served views".to_owned()))
+    }
+
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
+        self.feed.take_if(|feed| !feed.lane.is_wanted());
+        if let (Some(feed), Phase::Idle) = (&mut self.feed, self.phase) {
+            let progress = feed.end_epoch(mark, &mut self.rows, cx.shard)?;
+            if progress != Progress::Done {
+                return Ok(progress);
+            }
+        }
         match self.phase {
             Phase::Idle => {
                 self.unstarted = None;

@@ -17,6 +17,14 @@ pub use crate::settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Sett
 #[doc(hidden)]
 pub use crate::stream::program::Program;
 pub use crate::stream::program::WrapSource;
+pub use crate::user_functions::rust::{FunctionError, RustFunction, TableRows};
+
+/// Queries of a server's clients.
+#[doc(hidden)]
+pub mod served {
+    pub use crate::batch::parameters::parameter_index;
+    pub use crate::batch::served::{PlannedQuery, QueryPlanner, Resolve, query_error};
+}
 
 /// Batch queries over the current contents of files and tables.
 pub mod batch {

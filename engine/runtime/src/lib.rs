@@ -16,6 +16,7 @@
 //! | `checkpoint` | persistent state |
 //! | `restore` | brings stored state into the plan and shape of the next run |
 //! | `cluster` | several workers |
+//! | `feed` | carries the changes of served views to worker 0 |
 //!
 //! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that the exchange alone knows which cores
 //! are in this process. Programs use this crate through `tiderace-engine`.
@@ -26,6 +27,7 @@ mod cores;
 #[doc(hidden)]
 pub mod defects;
 mod exchange;
+mod feed;
 #[doc(hidden)]
 pub mod graph;
 mod job;

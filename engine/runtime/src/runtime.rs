@@ -4,7 +4,7 @@ pub use tiderace_protocol as protocol;
 pub use tiderace_protocol::{Outcome, StopReason};
 
 #[doc(hidden)]
-pub use crate::checkpoint::positions;
+pub use crate::checkpoint::{CompletedCheckpoint, positions};
 pub use crate::checkpoint::{CheckpointLocation, StoredJob, StoredJobs};
 pub use crate::checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
 pub use crate::cluster::{NetworkStats, Worker};
@@ -12,6 +12,8 @@ pub use crate::cores::env;
 #[doc(hidden)]
 pub use crate::defects;
 pub use crate::exchange::scatter;
+#[doc(hidden)]
+pub use crate::feed::{FeedEvent, FeedMark, FeedReader, ViewFeed};
 #[doc(inline)]
 pub use crate::graph;
 pub use crate::job::Job;
@@ -19,6 +21,8 @@ pub use crate::job::Job;
 pub use crate::job::control::panicked;
 pub use crate::job::options::JobOptions;
 pub use crate::job::profile::{HotKey, NodeProfile, Profile};
+#[doc(hidden)]
+pub use crate::job::progress::{CoreActivity, NodeActivity};
 pub use crate::job::progress::{
     CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo,
 };

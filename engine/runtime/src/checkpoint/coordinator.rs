@@ -404,6 +404,7 @@ impl Coordinator {
         self.directory.clean(&stored);
         self.take_held();
         self.control.checkpoints.completed(stored.version, stored.time_us);
+        self.control.feed.committed(stored.version);
         self.next_cut.store(next_cut.0, Ordering::Release);
         self.complete.store(stored.version, Ordering::Release);
         tracing::debug!(version = stored.version, "a checkpoint is complete");

@@ -11,7 +11,7 @@ mod monitor;
 mod peers;
 mod placement;
 mod seat;
-mod wire;
+pub(crate) mod wire;
 mod worker;
 
 pub(crate) use monitor::Monitor;

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, OnceLock};
 
+use arrow::error::ArrowError;
 use tiderace_protocol::{FRAME_BYTES_MAX, LinkError, Links, Network, Receiver};
 
 use super::Placement;
 use super::seat::interrupted;
-use super::wire::{self, EncodedRows, Gossip, Lane, Message};
+use super::wire::{self, EncodedRows, FeedMessage, Gossip, Lane, Message};
 use crate::batch::DeltaBatch;
 use crate::connect::SourceRef;
 use crate::cores::alignment::Alignment;
@@ -20,8 +21,11 @@ use crate::exchange::Credits;
 use crate::exchange::inbox::{Frame, LaneMark};
 use crate::exchange::scatter::gather;
 use crate::graph::{Graph, Route};
-use crate::ids::CoreId;
+use crate::ids::{CoreId, Epoch};
 use crate::job::control::Control;
+
+/// Encodes rows with their charge as a frame.
+type Encode<'a> = &'a dyn Fn(Lane, &DeltaBatch, usize) -> Result<Vec<u8>, ArrowError>;
 
 /// What a worker has exchanged with its peers in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -151,25 +155,30 @@ impl Peers {
         }
     }
 
-    fn send(&self, worker: usize, frame: Vec<u8>) {
+    pub fn send(&self, worker: usize, frame: Vec<u8>) {
         self.sent_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
         if let Some(links) = self.links.get() {
             links.send(worker, frame);
         }
     }
 
-    fn broadcast(&self, frame: &[u8]) {
+    pub fn broadcast(&self, frame: &[u8]) {
         self.inbound.placement.peers().for_each(|peer| self.send(peer, frame.to_vec()));
     }
 
     /// Sends rows, in several frames if one would be too large. The receiver credits `charge`.
     pub fn send_rows(&self, edge: usize, from: usize, to: usize, batch: &DeltaBatch, charge: usize) -> Result<()> {
-        self.send_within(Lane { edge, from, to }, batch, charge, FRAME_BYTES_MAX)
+        self.send_within(Lane { edge, from, to }, batch, charge, FRAME_BYTES_MAX, &wire::rows)
     }
 
-    fn send_within(&self, lane: Lane, batch: &DeltaBatch, charge: usize, bytes_max: usize) -> Result<()> {
+    /// Like [`Self::send_rows`], for changes of a served view.
+    pub fn send_view_rows(&self, lane: Lane, epoch: Epoch, batch: &DeltaBatch, charge: usize) -> Result<()> {
+        self.send_within(lane, batch, charge, FRAME_BYTES_MAX, &|lane, batch, charge| wire::view_rows(lane, epoch, batch, charge))
+    }
+
+    fn send_within(&self, lane: Lane, batch: &DeltaBatch, charge: usize, bytes_max: usize, encode: Encode<'_>) -> Result<()> {
         let failed = |error| Diagnostic::new(Code::Internal, format!("cannot encode rows for another worker: {error}"));
-        let frame = wire::rows(lane, batch, charge).map_err(failed)?;
+        let frame = encode(lane, batch, charge).map_err(failed)?;
         let count = batch.num_rows() as u32;
         if frame.len() <= bytes_max {
             self.sent_rows.fetch_add(count.into(), Ordering::Relaxed);
@@ -184,7 +193,7 @@ impl Peers {
         drop(frame);
         let rows = (0..count).collect();
         for (start, end, charge) in [(0, count / 2, charge / 2), (count / 2, count, charge - charge / 2)] {
-            self.send_within(lane, &gather(batch, &rows, start, end).map_err(failed)?, charge, bytes_max)?;
+            self.send_within(lane, &gather(batch, &rows, start, end).map_err(failed)?, charge, bytes_max, encode)?;
         }
         Ok(())
     }
@@ -257,6 +266,15 @@ impl Inbound {
             }
             Message::Source(index, message) if index < self.sources.len() => {
                 self.sources[index].receive_peer_message(worker, &message).map_err(|error| error.message)?;
+            }
+            Message::Feed(message) => {
+                let is_awaited = matches!(message, FeedMessage::Views(_));
+                if !self.control.feed.accept(worker, message) {
+                    return Err("it names a view or core that this plan lacks".to_owned());
+                }
+                if is_awaited {
+                    self.control.wake_all();
+                }
             }
             Message::Goodbye => self.peers[worker].said_goodbye.store(true, Ordering::Relaxed),
             _ => return Err("it names an edge, core or alignment group that this plan lacks".to_owned()),
@@ -372,7 +390,7 @@ mod tests {
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..50).map(|row| format!("{row:01000}"))));
         let batch = DeltaBatch::append(RecordBatch::try_from_iter([("text", texts)]).unwrap());
         let lane = Lane { edge: 0, from: 0, to: 1 };
-        workers[0].0.send_within(lane, &batch, 50_001, 8000).unwrap();
+        workers[0].0.send_within(lane, &batch, 50_001, 8000, &wire::rows).unwrap();
         let (mut parts, mut charged) = (Vec::new(), 0);
         while let Some((0, 0, Frame::Delta(part, charge))) = workers[1].1.pop().unwrap() {
             parts.push(part.rows);
@@ -380,7 +398,7 @@ mod tests {
         }
         assert_eq!((parts.len(), charged), (8, 50_001));
         assert_eq!(concat_batches(&batch.rows.schema(), &parts).unwrap(), batch.rows);
-        assert_eq!(workers[0].0.send_within(lane, &batch, 0, 1000).unwrap_err().code, Code::BadFrame);
+        assert_eq!(workers[0].0.send_within(lane, &batch, 0, 1000, &wire::rows).unwrap_err().code, Code::BadFrame);
     }
 
     #[test]

@@ -8,6 +8,12 @@
 //! gossip   header · count watermarks i64
 //! source   header (value: the index of the source) · a message of its connector
 //! goodbye  header
+//!
+//! served views  header · their names, as a JSON array; below, the edge is an index into it
+//! view rows     like rows, with the epoch in the header's last field
+//! view mark     header (value: the epoch; flag: it is the last) · checkpoint u64
+//! view credit   header (value: bytes taken since the last credit)
+//! cancel view   header
 //! ```
 //! Only workers of one build talk to each other, so the layout has no version.
 
@@ -17,6 +23,7 @@ use arrow::error::ArrowError;
 use crate::batch::DeltaBatch;
 use crate::exchange::inbox::LaneMark;
 use crate::exchange::ipc;
+use crate::feed::{FeedMark, Payload};
 use crate::ids::Epoch;
 use crate::operators::{EpochMark, Watermark};
 
@@ -28,6 +35,11 @@ const CREDIT: u8 = 3;
 const GOSSIP: u8 = 4;
 const GOODBYE: u8 = 5;
 const SOURCE: u8 = 6;
+const SERVED_VIEWS: u8 = 7;
+const VIEW_ROWS: u8 = 8;
+const VIEW_MARK: u8 = 9;
+const VIEW_CREDIT: u8 = 10;
+const CANCEL_VIEW: u8 = 11;
 
 /// An edge between two cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,11 +69,22 @@ pub(super) enum Message {
     Source(usize, Vec<u8>),
     /// The run is over, so the end of the link is no failure.
     Goodbye,
+    Feed(FeedMessage),
+}
+
+/// A frame about served views.
+#[derive(Debug)]
+pub(crate) enum FeedMessage {
+    Views(Vec<String>),
+    Sent(Lane, Payload),
+    /// A core, and bytes.
+    Credit(usize, usize),
+    Cancel(usize),
 }
 
 /// Rows that their core has yet to decode.
 #[derive(Debug)]
-pub(super) struct EncodedRows {
+pub(crate) struct EncodedRows {
     /// What the sender has charged to the lane.
     pub charge: usize,
     has_weights: bool,
@@ -107,6 +130,32 @@ pub(super) fn goodbye() -> Vec<u8> {
     header(GOODBYE, 0, Lane::default(), 0, 0, 0)
 }
 
+pub(crate) fn served_views<'a>(names: impl Iterator<Item = &'a str>) -> Vec<u8> {
+    let mut frame = header(SERVED_VIEWS, 0, Lane::default(), 0, 0, 0);
+    frame.extend(serde_json::Value::from_iter(names).to_string().bytes());
+    frame
+}
+
+pub(super) fn view_rows(lane: Lane, epoch: Epoch, batch: &DeltaBatch, charge: usize) -> Result<Vec<u8>, ArrowError> {
+    let mut frame = header(VIEW_ROWS, u8::from(ipc::has_weights(batch)), lane, 0, charge as u64, 0);
+    frame[HEADER_BYTES - 8..].copy_from_slice(&epoch.0.to_le_bytes());
+    ipc::encode(batch, frame)
+}
+
+pub(crate) fn view_mark(lane: Lane, mark: FeedMark) -> Vec<u8> {
+    let mut frame = header(VIEW_MARK, u8::from(mark.is_last), lane, 1, mark.epoch.0, 8);
+    frame.extend(mark.checkpoint.to_le_bytes());
+    frame
+}
+
+pub(crate) fn view_credit(core: usize, bytes: usize) -> Vec<u8> {
+    header(VIEW_CREDIT, 0, Lane { from: core, ..Lane::default() }, 0, bytes as u64, 0)
+}
+
+pub(crate) fn cancel_view(view: usize) -> Vec<u8> {
+    header(CANCEL_VIEW, 0, Lane { edge: view, ..Lane::default() }, 0, 0, 0)
+}
+
 fn numbers(bytes: &[u8]) -> impl Iterator<Item = i64> {
     bytes.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes))
 }
@@ -125,6 +174,12 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
             Ok(Message::Rows(lane, EncodedRows { charge: value as usize, has_weights: flags != 0, frame }))
         }
         (SOURCE, 0) => Ok(Message::Source(value as usize, body.to_vec())),
+        (SERVED_VIEWS, 0) => Ok(Message::Feed(FeedMessage::Views(serde_json::from_slice(body).map_err(|e| e.to_string())?))),
+        (VIEW_ROWS, 0) => {
+            let epoch = Epoch(field(HEADER_BYTES - 8, 8));
+            let rows = EncodedRows { charge: value as usize, has_weights: flags != 0, frame };
+            Ok(Message::Feed(FeedMessage::Sent(lane, Payload::Encoded(epoch, rows))))
+        }
         _ if 8 * count != body.len() => Err(format!("a frame with a body of {} bytes claims {count} numbers", body.len())),
         (MARK, 2) => {
             let mut numbers = numbers(body);
@@ -134,6 +189,13 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
         }
         (CREDIT, 0) => Ok(Message::Credit(lane, value)),
         (GOSSIP, _) => Ok(Message::Gossip(Gossip { multiplies: flags != 0, watermarks: numbers(body).collect() })),
+        (VIEW_MARK, 1) => {
+            let mark =
+                FeedMark { epoch: Epoch(value), checkpoint: numbers(body).next().unwrap_or(0) as u64, is_last: flags != 0 };
+            Ok(Message::Feed(FeedMessage::Sent(lane, Payload::Mark(mark))))
+        }
+        (VIEW_CREDIT, 0) => Ok(Message::Feed(FeedMessage::Credit(lane.from, value as usize))),
+        (CANCEL_VIEW, 0) => Ok(Message::Feed(FeedMessage::Cancel(lane.edge))),
         (GOODBYE, 0) => Ok(Message::Goodbye),
         _ => Err(format!("invalid frame of kind {kind}")),
     }
@@ -141,7 +203,7 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
 
 impl EncodedRows {
     /// Decodes and validates the rows. Their text stays in the frame.
-    pub(super) fn decode(self) -> Result<DeltaBatch, String> {
+    pub(crate) fn decode(self) -> Result<DeltaBatch, String> {
         ipc::decode(Buffer::from_vec(self.frame).slice(HEADER_BYTES), self.has_weights)
     }
 }

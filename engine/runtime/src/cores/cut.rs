@@ -74,6 +74,7 @@ impl Core {
         let time_us = times.max().unwrap_or(i64::MIN);
         let version = checkpoints.version();
         checkpoints.cut(&mut self.state.shard, note, time_us, ending)?;
+        self.control.feed.set_next_checkpoint(self.id, checkpoints.version());
         for node in &mut self.nodes {
             if let Stage::Sink(sink) = &mut node.stage {
                 sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;

@@ -14,12 +14,14 @@ use super::sink::SinkStage;
 use super::source::{Pace, Reading, Resume, SourceStage};
 use super::state::CoreState;
 use super::steps::paces;
+use super::timing::NodeTimes;
 use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreFolder, NodeState, Restored};
 use crate::cluster::Placement;
 use crate::connect::CoreInit;
 use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::exchange::{Exchange, Links};
+use crate::feed::{Lane, Router};
 use crate::graph::{Graph, Role};
 use crate::ids::CoreId;
 use crate::job::control::{Control, at_node};
@@ -100,6 +102,7 @@ impl Core {
         let mut env = (plan.env)(id);
         let downtime_us = down_since_us.map(|since_us| env.now_us().saturating_sub(since_us).max(0));
         let states = saved.as_deref();
+        let restored = checkpoints.as_ref().map_or(0, |checkpoints| start_feed(&plan.control.feed, id, checkpoints, states));
         let paces = paces(graph, init);
         let mut nodes = Vec::with_capacity(graph.nodes.len());
         for (at, node) in graph.nodes.iter().enumerate() {
@@ -128,6 +131,9 @@ impl Core {
                     if let Some(event_time_us) = saved.and_then(|saved| saved.added_after_us) {
                         operator.start_after(event_time_us);
                     }
+                    if let Some(view) = operator.as_view() {
+                        view.feed_to(|name| Box::new(Lane::open(plan.control.feed.clone(), name, id, restored)));
+                    }
                     operator.open(&mut state.shard)?;
                     Ok(Stage::Operator(operator))
                 }),
@@ -151,6 +157,7 @@ impl Core {
                 done: false,
                 waits_for_time: false,
                 fan_out: FanOut::default(),
+                times: NodeTimes::default(),
                 rows_in: 0,
                 rows_out: 0,
                 bytes_in: 0,
@@ -236,6 +243,16 @@ impl Core {
         }
         Ok(Poll::Ready(digests))
     }
+}
+
+/// Tells the feed where checkpoints stand. Returns the first one in which the views agree with each other: after an edit, a view
+/// may get its rows only in the first epoch.
+fn start_feed(feed: &Router, core: CoreId, checkpoints: &CoreCheckpoints, states: Option<&[NodeState]>) -> u64 {
+    let next = checkpoints.version();
+    feed.set_next_checkpoint(core, next);
+    feed.committed(next - 1);
+    let is_edited = states.unwrap_or_default().iter().any(|node| node.is_added || !node.backfills.is_empty());
+    if is_edited { next } else { next - 1 }
 }
 
 /// A core's instance of each node that is an operator, and the catalog of their tables.

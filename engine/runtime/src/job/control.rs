@@ -12,6 +12,7 @@ use crate::checkpoint::CheckpointMeter;
 use crate::cluster::Placement;
 use crate::connect::RunFlags;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
+use crate::feed::Router;
 use crate::ids::CoreId;
 use crate::job::progress::CoreSnapshot;
 use crate::wake::Wake;
@@ -53,6 +54,7 @@ pub struct Control {
     /// Checkpoint blocks read so far.
     blocks_read: Arc<AtomicU64>,
     pub(crate) checkpoints: CheckpointMeter,
+    pub(crate) feed: Arc<Router>,
     /// Called when the last core ends.
     at_end: Mutex<Vec<Waker>>,
 }
@@ -81,6 +83,7 @@ impl Control {
             multiplying: AtomicUsize::new(0),
             blocks_read: Arc::default(),
             checkpoints: CheckpointMeter::default(),
+            feed: Arc::new(Router::new(placement)),
             at_end: Mutex::default(),
         }
     }

@@ -334,6 +334,8 @@ impl Driver {
         self.wait_until(|| gate.opened.load(Ordering::Acquire) == placement.cores_each)?;
         let Some(peers) = peers else { return Ok(Vec::new()) };
         self.wait_until(|| peers.unconnected().is_none())?;
+        self.setup.control.feed.connect(peers);
+        self.wait_until(|| self.setup.control.feed.is_ready())?;
         let mut digests = gate.take_digests();
         digests.extend(graph.sources().filter_map(|(name, source)| Some((name.to_owned(), source.input_digest()?))));
         digests.sort();

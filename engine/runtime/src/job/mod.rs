@@ -36,6 +36,7 @@ use crate::cores::state::BUDGET_BYTES_MIN;
 use crate::cores::thread::CoreThread;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::exchange::{Credits, Links};
+use crate::feed::ViewFeed;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
 
@@ -70,14 +71,21 @@ impl Job {
     /// [`Self::start`], or with a worker [`Self::start_as`], for a job whose settings have a [`Tuning`].
     #[must_use]
     pub fn start_tuned(worker: Option<&Worker>, graph: Graph, options: JobOptions, tuning: Tuning) -> Self {
-        Self::launch(worker, graph, tuning.apply(options), tuning, None)
+        Self::start_serving(worker, graph, options, tuning, None)
+    }
+
+    /// Like [`Self::start_tuned`]. If worker 0 passes a feed, all workers send it the changes of its views.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_serving(worker: Option<&Worker>, graph: Graph, options: JobOptions, tuning: Tuning, feed: Option<ViewFeed>) -> Self {
+        Self::launch(worker, graph, tuning.apply(options), tuning, None, feed)
     }
 
     /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
     #[must_use]
     pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
         let profile = Arc::<Profile>::default();
-        (Self::launch(None, graph, options, Tuning::default(), Some(profile.clone())), profile)
+        (Self::launch(None, graph, options, Tuning::default(), Some(profile.clone()), None), profile)
     }
 
     /// Joins the next run of a job as one of its workers, and returns at once. `graph` must be newly planned, for the cores of all
@@ -95,6 +103,7 @@ impl Job {
         options: JobOptions,
         tuning: Tuning,
         profile: Option<Arc<Profile>>,
+        feed: Option<ViewFeed>,
     ) -> Self {
         let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
         let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
@@ -114,6 +123,9 @@ impl Job {
             started: Instant::now(),
             ended: Mutex::new(None),
         };
+        if let Some(feed) = feed.filter(|_| placement.worker == 0) {
+            job.control.feed.serve(feed, job.keeps_checkpoints);
+        }
         if let Err(failure) = job.spawn(worker, placement, options, tuning, profile) {
             job.control.fail(failure);
         }
@@ -203,6 +215,7 @@ impl Job {
         }
         self.control.join_io();
         if ended.is_none() {
+            self.control.feed.end();
             self.graph.sources().for_each(|(_, source)| source.end());
             self.graph.sinks().iter().for_each(|(_, sink)| sink.end());
         }
@@ -409,6 +422,18 @@ impl Job {
     #[must_use]
     pub fn silent_sources(&self) -> Vec<SilentSource> {
         if self.is_finished() { Vec::new() } else { silent_sources(&without_idle(self.control.snapshots())) }
+    }
+
+    /// What each node has done on each of this worker's cores.
+    #[doc(hidden)]
+    pub fn activity(&self) -> Vec<progress::CoreActivity> {
+        self.control.snapshots().into_iter().map(|snapshot| snapshot.activity).collect()
+    }
+
+    /// The last checkpoints of this run, oldest first.
+    #[doc(hidden)]
+    pub fn checkpoint_history(&self) -> Vec<crate::checkpoint::CompletedCheckpoint> {
+        self.control.checkpoints.history()
     }
 
     /// The queues of each core's nodes.

@@ -7,7 +7,8 @@ use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 
 use super::assembly::Assembled;
-use super::{Destination, Output, ScriptPlanner};
+use super::{Destination, Output, QuerySink, ScriptPlanner};
+use crate::bind::table_check;
 use crate::bind::{session_call, table, window_call};
 use crate::connect::memory::MemoryOutput;
 use crate::connect::{Options, SinkRef, TableSpec, connector, table_options};
@@ -108,8 +109,7 @@ impl ScriptPlanner<'_> {
                 keyed_sink::insert(builder, (&output.plan, stream), (target, columns), &emission, output.span)?;
             }
             Destination::OwnColumns { name } => {
-                let (options, key, span) = &self.sinks_of_own_columns[name];
-                let target = own_columns(name, options, key, *span, display_schema(builder, &stream), self.program)?;
+                let target = own_columns(name, &self.sinks_of_own_columns[name], display_schema(builder, &stream), self.program)?;
                 let columns: Vec<usize> = (0..target.schema.fields().len()).collect();
                 keyed_sink::insert(builder, (&output.plan, stream), (&target, &columns), &emission, output.span)?;
             }
@@ -154,6 +154,7 @@ impl ScriptPlanner<'_> {
                     let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
                     let handle = ViewHandle::new(name.clone(), schema.clone());
                     handle.start(builder.cores);
+                    handle.set_key(placed.unique_keys.iter().min_by_key(|key| key.len()).cloned().unwrap_or_default());
                     done.views.insert(name.clone(), handle.clone());
 
                     let bound = if placed.kind == ChangeKind::Append { "every row" } else { "the query's current rows" };
@@ -280,25 +281,27 @@ fn has_window(plan: &LogicalPlan) -> bool {
 
 fn own_columns(
     name: &str,
-    options: &Options,
-    key: &[usize],
-    span: Span,
+    declared: &QuerySink,
     schema: SchemaRef,
     program: Option<&dyn Program>,
 ) -> Result<Target> {
+    let (options, key, span) = (&declared.options, declared.key.as_slice(), declared.span);
     let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
     let spec = options.connectors().require(connector_name).map_err(|error| error.at(options.span("connector")))?.spec();
     let make = spec.sink.ok_or_else(|| {
         Diagnostic::new(Code::InvalidOption, format!("cannot write to `{name}`: connector '{}' only supports reading", spec.name))
             .at(span)
     })?;
+    if !declared.partitioned_by.is_empty() {
+        table_check::takes_partitions(name, spec).map_err(|error| error.at(span))?;
+    }
     let table = TableSpec {
         name,
         schema: schema.clone(),
         physical: schema.clone(),
         metadata: Vec::new(),
         primary_key: key.to_vec(),
-        partitioned_by: Vec::new(),
+        partitioned_by: declared.partitioned_by.clone(),
         options,
     };
     let sink = sink::connect(&table, program, make).map_err(|e| table::in_table(e, name, span))?;

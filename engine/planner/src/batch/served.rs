@@ -1,0 +1,241 @@
+//! Plans a client's query over the tables that a server provides. The session has no files, connectors, settings or variables.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::catalog::{
+    CatalogProvider, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider, TableProvider,
+};
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, ScalarValue, TableReference};
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::{FunctionRegistry, SessionState, TaskContext};
+use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::prelude::SessionContext;
+use sqlparser::ast::{Ident, ObjectNamePart, Query, TableFactor};
+
+use super::answer::to_diagnostic;
+use super::files::interruptible;
+use super::state::{logical, optimized, physical, rewrite_functions, runtime, session_state};
+use super::{parameters, relations, scopes};
+use crate::bind::field_names::name_expressions;
+use crate::diagnostics::diagnose;
+use crate::diagnostics::written_names::as_written;
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::normalize::{numbers, rewrite, size};
+use crate::parse::ast::{Emit, StatementKind, StreamQuery};
+use crate::parse::{names, script};
+use crate::settings::version::PlanVersion;
+use crate::time::Zone;
+
+/// Planning can't be canceled, so a client's query must be far smaller than a job's.
+const STEPS_MAX: usize = 500;
+/// Functions with an argument that sets the size of their result.
+const SIZED_FUNCTIONS: [&str; 7] = ["repeat", "lpad", "rpad", "array_repeat", "array_resize", "range", "generate_series"];
+const SMALL_SIZE_MAX: u64 = 100;
+const LARGE_VALUES_MAX: usize = 8;
+
+/// Finds a table by the parts of its name.
+pub type Resolve<'a> = dyn FnMut(&[Ident]) -> Result<Arc<dyn TableProvider>> + 'a;
+
+/// Plans queries in one time zone. Costly to create.
+#[derive(Debug)]
+pub struct QueryPlanner {
+    state: SessionState,
+    zone: Zone,
+}
+
+/// A query whose names and types are resolved.
+#[derive(Debug, Default)]
+pub struct PlannedQuery {
+    plan: LogicalPlan,
+    parameters: Vec<DataType>,
+}
+
+impl PlannedQuery {
+    /// The plan as written, before any optimization.
+    #[must_use]
+    pub fn plan(&self) -> &LogicalPlan {
+        &self.plan
+    }
+
+    /// The types of `$1`, `$2`, ….
+    #[must_use]
+    pub fn parameters(&self) -> &[DataType] {
+        &self.parameters
+    }
+}
+
+impl QueryPlanner {
+    /// A planner whose queries run in `environment`, in batches of `batch_rows`.
+    pub fn new(environment: Arc<RuntimeEnv>, zone: Zone, batch_rows: usize) -> Result<Self> {
+        let mut state = session_state(Some(environment), zone, PlanVersion::NEWEST).map_err(Diagnostic::internal)?;
+        // Nothing spills, so sorts needn't reserve memory for it.
+        *state.config_mut() = state.config().clone().with_batch_size(batch_rows).with_sort_spill_reservation_bytes(0);
+        Ok(Self { state, zone })
+    }
+
+    /// The zone in which instants are interpreted.
+    #[must_use]
+    pub fn zone(&self) -> Zone {
+        self.zone
+    }
+
+    /// Plans one query. A parameter whose type is neither declared nor implied is text. Blocks, and needs a large stack.
+    pub fn plan(
+        &self,
+        sql: &str,
+        declared: &[Option<DataType>],
+        functions: &[Arc<ScalarUDF>],
+        resolve: &mut Resolve<'_>,
+    ) -> Result<PlannedQuery> {
+        let mut query = parse(sql)?;
+        let context = self.empty_context().map_err(Diagnostic::internal)?;
+        functions.iter().for_each(|function| context.register_udf(ScalarUDF::clone(function)));
+        register_tables(&mut query, &context, resolve)?;
+        numbers::write_out_numbers_of(&mut query);
+        name_expressions(&mut query);
+        let mut types = declared.to_vec();
+        types.resize(parameters::count(&query)?.max(declared.len()), None);
+        if types.contains(&None)
+            && let Ok(plan) = self.logical(&context, query.clone(), &types, sql)
+        {
+            parameters::infer(&plan, &mut types).map_err(Diagnostic::internal)?;
+        }
+        let parameters = types.iter_mut().map(|known| known.get_or_insert(DataType::Utf8View).clone()).collect();
+        Ok(PlannedQuery { plan: self.logical(&context, query, &types, sql)?, parameters })
+    }
+
+    /// The plan with its final types, which coercion may have changed.
+    pub fn typed(&self, query: &PlannedQuery) -> Result<LogicalPlan> {
+        crate::bind::resolve_types(query.plan.clone(), self.state.config_options(), self.zone)
+            .map_err(|error| query_error(&error))
+    }
+
+    /// Optimizes a query for the values of its parameters. Tables find `extension` in the session's configuration. Blocks, and
+    /// needs a large stack.
+    pub fn executable<T: Send + Sync + 'static>(
+        &self,
+        query: &PlannedQuery,
+        values: &[ScalarValue],
+        extension: Arc<T>,
+    ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
+        let mut state = self.state.clone();
+        state.config_mut().set_extension(extension);
+        let plan = parameters::bind(query.plan.clone(), values).map_err(|error| query_error(&error))?;
+        match large_values(&plan).map_err(Diagnostic::internal)? {
+            0 => {}
+            // The memory pool doesn't see what expressions allocate for a batch.
+            1..=LARGE_VALUES_MAX => *state.config_mut() = state.config().clone().with_batch_size(1),
+            _ => {
+                let message = format!("the query has more than {LARGE_VALUES_MAX} calls that may build very large values");
+                return Err(Diagnostic::new(Code::ClientLimit, message)
+                    .hint(format!("call {} with constant sizes up to {SMALL_SIZE_MAX}", SIZED_FUNCTIONS.join(", "))));
+            }
+        }
+        let context = SessionContext::new_with_state(state);
+        let plan = runtime()?.block_on(async {
+            let plan = optimized(&context, self.zone, plan)?;
+            interruptible(physical(&context, &plan).await?)
+        });
+        Ok((plan.map_err(|error| query_error(&error))?, context.task_ctx()))
+    }
+
+    /// Clones of a state share its catalog, which would show one client's tables to another.
+    fn empty_context(&self) -> Result<SessionContext, DataFusionError> {
+        let names = &self.state.config_options().catalog;
+        let catalog = MemoryCatalogProvider::new();
+        catalog.register_schema(&names.default_schema, Arc::new(MemorySchemaProvider::new()))?;
+        let context = SessionContext::new_with_state(self.state.clone());
+        context.register_catalog_list(Arc::new(MemoryCatalogProviderList::new()));
+        context.register_catalog(&names.default_catalog, Arc::new(catalog));
+        Ok(context)
+    }
+
+    fn logical(&self, context: &SessionContext, mut query: Query, types: &[Option<DataType>], sql: &str) -> Result<LogicalPlan> {
+        let failed = |error| as_written(diagnose(&error, Span { start: 0, end: sql.len() }), || sql.to_owned());
+        let runtime = runtime()?;
+        parameters::declare(&mut query, types, context);
+        rewrite_functions(context, self.zone, &mut query).map_err(failed)?;
+        let schema_of =
+            |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
+        scopes::rewrite(&mut query, &schema_of, &|name| context.udaf(name).is_ok());
+        let plan = logical(&runtime, context, self.zone, query).map_err(failed)?;
+        // `SELECT … INTO` and `WITH … INSERT` parse as queries.
+        let reads_only = datafusion::prelude::SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
+        reads_only.with_allow_statements(false).verify_plan(&plan).map_err(|_| not_a_query())?;
+        Ok(plan)
+    }
+}
+
+/// Counts the calls of [`SIZED_FUNCTIONS`] whose result is not known to be small.
+fn large_values(plan: &LogicalPlan) -> Result<usize, DataFusionError> {
+    let is_small = |(at, argument): (usize, &Expr)| match argument.as_literal() {
+        Some(ScalarValue::Int64(Some(size))) => size.unsigned_abs() <= SMALL_SIZE_MAX,
+        Some(value) => at != 1 && value.data_type().is_string(),
+        None => false,
+    };
+    let mut count = 0;
+    let mut visit = |expr: &Expr| {
+        if let Expr::ScalarFunction(call) = expr
+            && SIZED_FUNCTIONS.contains(&call.name())
+        {
+            // The length of a padded text doesn't depend on the text.
+            count += usize::from(!call.args.iter().enumerate().skip(usize::from(call.name().ends_with("pad"))).all(is_small));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut visit)))?;
+    Ok(count)
+}
+
+/// Translates an error of a running query.
+#[must_use]
+pub fn query_error(error: &DataFusionError) -> Diagnostic {
+    if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
+        return Diagnostic::new(Code::ClientLimit, "the query needs more memory than is available for queries")
+            .hint("sort, group or join fewer rows, or give serving more memory");
+    }
+    to_diagnostic(error, 0)
+}
+
+fn not_a_query() -> Diagnostic {
+    Diagnostic::new(Code::ReadOnly, "only a single query is allowed here").hint("to change the job, edit its SQL")
+}
+
+fn parse(sql: &str) -> Result<Query> {
+    // A client has no variables, so `${name}` stands for itself.
+    let names = sql.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let unchanged: BTreeMap<_, _> = names.map(|name| (name.to_owned(), format!("${{{name}}}"))).collect();
+    let script = script::parse_up_to(sql, &unchanged, script::SHALLOW_MAX, true, rewrite::statement).into_result();
+    let script = script.map_err(|errors| errors.0.into_iter().next().unwrap_or_else(not_a_query))?;
+    let [statement] = <[_; 1]>::try_from(script.statements).map_err(|_| not_a_query())?;
+    let StatementKind::Query(StreamQuery { query, emit, .. }) = statement.kind else { return Err(not_a_query()) };
+    if emit != Emit::default() {
+        return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT is not supported here").hint("use SUBSCRIBE to follow a view"));
+    }
+    if size::steps(&*query, &mut |_| Ok(0))? > STEPS_MAX {
+        return Err(Diagnostic::new(Code::QueryTooLarge, format!("the query has more than {STEPS_MAX} steps"))
+            .hint("split it, or move a part of it into a materialized view"));
+    }
+    Ok(*query)
+}
+
+/// Registers each relation under an internal name, as two schemas may have tables of the same name.
+fn register_tables(query: &mut Query, context: &SessionContext, resolve: &mut Resolve<'_>) -> Result<()> {
+    let mut count = 0;
+    relations::window_inputs_as_subqueries(query);
+    relations::change(query, |factor| {
+        let TableFactor::Table { name, alias, args: None, .. } = factor else { return Ok(()) };
+        let parts: Vec<Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).cloned().collect();
+        let table = resolve(&parts).map_err(|error| error.at(names::span(name)))?;
+        let last = names::last(name);
+        count += 1;
+        let key = format!("{last}#{count}");
+        context.register_table(TableReference::bare(key.as_str()), table).map_err(Diagnostic::internal)?;
+        *factor = relations::aliased(&key, alias.take().unwrap_or_else(|| relations::alias(&last)));
+        Ok(())
+    })
+}

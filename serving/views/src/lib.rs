@@ -1,0 +1,21 @@
+//! A queryable copy of a running job's materialized views.
+//!
+//! ```text
+//! cores ─ feed ─▶ writer ─▶ versions ─▶ Snapshot ─▶ Statement
+//!                    └────▶ history ──▶ Subscription
+//! ```
+//! Readers never touch a core. The crate knows no protocol and no roles; see `docs/design/serving.md`.
+
+mod options;
+mod query;
+mod status;
+mod store;
+mod subscription;
+mod views;
+
+pub use options::Options;
+pub use query::{Rows, Scope, Statement};
+pub use status::{ViewInfo, ViewState, ViewStatus};
+pub use store::{Read, Snapshot};
+pub use subscription::{Change, Start, Subscription};
+pub use views::Views;
