@@ -1,5 +1,6 @@
 //! Counts, sizes and durations of a run's checkpoints.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,6 +10,8 @@ use crate::connect::ConnectorStatus;
 
 /// A checkpoint that has taken this long counts as a wait.
 const SLOW_AFTER: Duration = Duration::from_secs(30);
+/// How many completed checkpoints are remembered.
+const HISTORY_MAX: usize = 100;
 
 /// The checkpoints of one run, as one worker sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,12 +36,32 @@ pub struct CheckpointStats {
     pub longest_pause: Duration,
 }
 
+/// One worker's part in a completed checkpoint.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct CompletedCheckpoint {
+    /// Its version.
+    pub version: u64,
+    /// Its time, µs since 1970.
+    pub time_us: i64,
+    /// The bytes of state written.
+    pub bytes: u64,
+    /// The longest time that a core spent on its cut or on one slice of its capture.
+    pub pause: Duration,
+    /// From the first core's cut until the last core had written its part.
+    pub write: Duration,
+    /// From then until all workers had stored it.
+    pub commit: Duration,
+}
+
 /// Collects [`CheckpointStats`] from the threads that write and complete checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointMeter {
     measured: Mutex<Measured>,
     /// Outside the lock, as cores set it.
     longest_pause_us: AtomicU64,
+    /// The same since the last completed checkpoint.
+    recent_pause_us: AtomicU64,
     pub(super) outage: Outage,
 }
 
@@ -47,6 +70,9 @@ struct Measured {
     stats: CheckpointStats,
     /// When the checkpoint in flight began, and its bytes so far.
     in_flight: Option<(Instant, u64)>,
+    /// How long its parts have taken to write.
+    write: Duration,
+    history: VecDeque<CompletedCheckpoint>,
     /// While the publish queue is full: the sink that holds it up, and what the job waits for.
     full_queue: Option<(String, String)>,
 }
@@ -58,19 +84,34 @@ impl CheckpointMeter {
 
     /// A core has begun its part (0 bytes), or has written it.
     pub(super) fn add(&self, bytes: u64) {
-        self.lock().in_flight.get_or_insert_with(|| (Instant::now(), 0)).1 += bytes;
+        let Measured { in_flight, write, .. } = &mut *self.lock();
+        let (began, total) = in_flight.get_or_insert_with(|| (Instant::now(), 0));
+        *total += bytes;
+        *write = began.elapsed();
     }
 
     /// A core has spent this long on a cut or a slice of a capture.
     pub(crate) fn paused(&self, pause_us: i64) {
-        self.longest_pause_us.fetch_max(u64::try_from(pause_us).unwrap_or(0), Ordering::Relaxed);
+        for longest_us in [&self.longest_pause_us, &self.recent_pause_us] {
+            longest_us.fetch_max(u64::try_from(pause_us).unwrap_or(0), Ordering::Relaxed);
+        }
     }
 
     pub(super) fn completed(&self, version: u64, time_us: i64) {
-        let Measured { stats, in_flight, .. } = &mut *self.lock();
+        let Measured { stats, in_flight, write, history, .. } = &mut *self.lock();
         (stats.last_duration, stats.last_bytes) =
             in_flight.take().map_or((Duration::ZERO, 0), |(at, bytes)| (at.elapsed(), bytes));
         (stats.completed, stats.last_version, stats.last_time_us) = (stats.completed + 1, version, Some(time_us));
+        if history.len() == HISTORY_MAX {
+            history.pop_front();
+        }
+        let (pause, write) = (Duration::from_micros(self.recent_pause_us.swap(0, Ordering::Relaxed)), std::mem::take(write));
+        let commit = stats.last_duration.saturating_sub(write);
+        history.push_back(CompletedCheckpoint { version, time_us, bytes: stats.last_bytes, pause, write, commit });
+    }
+
+    pub(crate) fn history(&self) -> Vec<CompletedCheckpoint> {
+        self.lock().history.iter().copied().collect()
     }
 
     pub(super) fn published(&self, version: u64) {

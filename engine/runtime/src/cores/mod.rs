@@ -23,11 +23,12 @@ pub(crate) mod source;
 pub(crate) mod state;
 pub(crate) mod steps;
 pub(crate) mod thread;
+mod timing;
 pub(crate) mod undo;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
 
@@ -40,6 +41,7 @@ use self::pause::Pause;
 use self::sink::SinkStage;
 use self::source::{Polled, SourceStage, Step};
 use self::state::CoreState;
+use self::timing::NodeTimes;
 use crate::batch::DeltaBatch;
 use crate::checkpoint::{Catalog, CoreCheckpoints};
 use crate::connect::Rejected;
@@ -121,6 +123,7 @@ struct Node {
     /// This node or a downstream one buffers data until event time advances.
     waits_for_time: bool,
     fan_out: FanOut,
+    times: NodeTimes,
     rows_in: u64,
     rows_out: u64,
     bytes_in: u64,
@@ -206,7 +209,8 @@ impl Core {
         (self.started_us, self.tick_us) = (self.env.now_us(), schedule.interval_us());
         let ran = self.run_turns();
         self.control.clone().publish_last(self.id, |snapshot| self.fill(snapshot));
-        ran.and(self.profiler.take().map_or(Ok(()), Profiler::finish))
+        let busy = self.nodes.iter().map(|node| node.times.busy);
+        ran.and(self.profiler.take().map_or(Ok(()), |profiler| profiler.finish(busy)))
     }
 
     fn run_turns(&mut self) -> Result<()> {
@@ -275,12 +279,14 @@ impl Core {
     }
 
     fn has_room(&mut self, at: usize) -> bool {
-        match &mut self.nodes[at].stage {
+        let has_room = match &mut self.nodes[at].stage {
             Stage::Sink(sink) => sink.has_room(),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
                 self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max)
             }
-        }
+        };
+        self.nodes[at].times.full.set_running(!has_room);
+        has_room
     }
 
     /// Whether an epoch is before the next cut.
@@ -447,15 +453,15 @@ impl Core {
             may_wait,
             rows: &mut node.accounts,
         };
-        if let Some(profiler) = &mut self.profiler {
-            profiler.begin();
-        }
+        let began = Instant::now();
         let progress = work(&mut node.stage, &mut cx, &mut self.out)
             .map_err(|failure| at_node(failure, stage_name(&node.stage), &node.name))?;
         let change = (self.state.shard.used_bytes() + node.stage.netted_bytes()) as i64 - used as i64;
         node.state_bytes += change;
+        node.times.busy += began.elapsed();
+        node.times.waiting.set_running(progress == Progress::Waiting);
         if let Some(profiler) = &mut self.profiler {
-            profiler.end(at, node.state_bytes);
+            profiler.note_state(at, node.state_bytes);
         }
         if matches!(node.stage, Stage::Sink(_)) {
             self.netted_bytes = self.netted_bytes.saturating_add_signed(change as isize);
@@ -540,34 +546,34 @@ impl Core {
         self.choose_file();
         for at in 0..self.nodes.len() {
             let is_allowed = matches!(&self.nodes[at].stage, Stage::Source(source) if self.allows(source.epoch()));
-            let Node { stage: Stage::Source(source), .. } = &mut self.nodes[at] else { continue };
+            let Node { stage: Stage::Source(source), times, .. } = &mut self.nodes[at] else { continue };
             if source.is_closed() {
+                times.full.set_running(false);
                 continue;
             }
             if !is_allowed {
+                times.full.set_running(true);
                 source.hold_back();
                 continue;
             }
             if stopped {
                 source.stop();
             }
-            if !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max) {
+            let is_full = !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max);
+            times.full.set_running(is_full);
+            if is_full {
                 source.hold_back();
                 continue;
             }
             self.current = at;
             let node = &mut self.nodes[at];
             let Stage::Source(source) = &mut node.stage else { continue };
-            if let Some(profiler) = &mut self.profiler {
-                profiler.begin();
-            }
+            let began = Instant::now();
             let polled = source
                 .poll(now_us, &mut *self.env, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
-                if let Some(profiler) = &mut self.profiler {
-                    profiler.end(at, 0);
-                }
+                node.times.busy += began.elapsed();
                 worked = true;
                 self.early.iter_mut().for_each(EarlyEpochs::note_input);
                 (node.rows_in, node.bytes_in) = source.read();

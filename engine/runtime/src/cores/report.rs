@@ -1,11 +1,17 @@
 //! What a core reports: its progress, and the causes of its failures.
 
+use std::time::Duration;
+
 use crate::error::{Code, Diagnostic, RefusedRecord};
 use crate::ids::{Epoch, NodeId};
-use crate::job::progress::{CoreSnapshot, NodeProgress, SilentSource};
+use crate::job::progress::{CoreSnapshot, NodeActivity, NodeProgress, SilentSource};
 use crate::operators::RowPolicy;
 
+use super::source::SourceStage;
 use super::{Core, Stage, micros};
+
+/// Epochs can be far shorter than this, and finding the slowest split visits every split.
+const ACTIVITY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Core {
     /// The row that caused this core to fail, if any.
@@ -105,5 +111,33 @@ impl Core {
                 to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
             }
         }
+        let last = &snapshot.activity.core;
+        if micros(elapsed_us) >= last.busy + last.idle + ACTIVITY_INTERVAL || self.nodes.iter().all(|node| node.done) {
+            self.fill_activity(snapshot);
+        }
     }
+
+    fn fill_activity(&self, CoreSnapshot { activity, nodes, .. }: &mut CoreSnapshot) {
+        activity.core.clone_from(&self.progress);
+        activity.nodes.resize_with(nodes.len(), NodeActivity::default);
+        for ((node, progress), to) in self.nodes.iter().zip(nodes).zip(&mut activity.nodes) {
+            (to.rows_in, to.rows_out, to.state_bytes) = (progress.rows_in, progress.rows_out, progress.state_bytes);
+            (to.busy, to.blocked, to.waiting) = (node.times.busy, node.times.full.elapsed(), node.times.waiting.elapsed());
+            to.watermark = Some(progress.watermark);
+            match &node.stage {
+                Stage::Source(source) => fill_source(source, to),
+                Stage::Sink(_) => to.waiting += std::mem::take(&mut to.blocked),
+                Stage::Operator(_) | Stage::Union => {}
+            }
+        }
+    }
+}
+
+fn fill_source(source: &SourceStage, to: &mut NodeActivity) {
+    to.watermark = to.watermark.filter(|_| !source.is_idle());
+    // A name arrives some time after it is requested, so while splits take turns at being last, the previous one is reported.
+    let previous = to.requested_split.and_then(|split| source.split_name(split));
+    to.requested_split = source.slowest_split();
+    to.slowest_split =
+        to.requested_split.map(|split| source.split_name(split).or(previous).unwrap_or_else(|| format!("split {split}")));
 }

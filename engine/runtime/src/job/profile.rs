@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arrow::array::{ArrayRef, RecordBatch};
 
@@ -87,24 +87,17 @@ pub(crate) struct Profiler {
     nodes: Vec<NodeProfile>,
     counts: HashMap<(usize, Port), KeyCounts>,
     keys: Keys,
-    began: Instant,
 }
 
 impl Profiler {
     pub(crate) fn new(graph: Arc<Graph>, shared: Arc<Profile>) -> Self {
         let nodes = vec![NodeProfile::default(); graph.nodes.len()];
-        Self { graph, shared, nodes, counts: HashMap::new(), keys: Keys::default(), began: Instant::now() }
+        Self { graph, shared, nodes, counts: HashMap::new(), keys: Keys::default() }
     }
 
-    /// Starts timing a call of a node.
-    pub(crate) fn begin(&mut self) {
-        self.began = Instant::now();
-    }
-
-    /// Stops timing the call.
-    pub(crate) fn end(&mut self, at: usize, state_bytes: i64) {
+    /// Records the size of a node's state after a call.
+    pub(crate) fn note_state(&mut self, at: usize, state_bytes: i64) {
         let node = &mut self.nodes[at];
-        node.busy += self.began.elapsed();
         node.peak_state_bytes = node.peak_state_bytes.max(u64::try_from(state_bytes).unwrap_or(0));
     }
 
@@ -119,7 +112,7 @@ impl Profiler {
     }
 
     /// Adds this core's part to the job's profile. A key is routed to one core only, so no counts are added up.
-    pub(crate) fn finish(mut self) -> Result<()> {
+    pub(crate) fn finish(mut self, busy: impl Iterator<Item = Duration>) -> Result<()> {
         for ((at, port), counts) in self.counts {
             let mut most: Vec<_> = counts.by_hash.into_values().filter(|(rows, _)| *rows > 1).collect();
             most.sort_unstable_by(|a, b| b.cmp(a));
@@ -130,8 +123,8 @@ impl Profiler {
         }
         let mut all = self.shared.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         all.resize_with(self.nodes.len(), NodeProfile::default);
-        for (sum, own) in all.iter_mut().zip(self.nodes) {
-            sum.busy += own.busy;
+        for ((sum, own), busy) in all.iter_mut().zip(self.nodes).zip(busy) {
+            sum.busy += busy;
             sum.peak_state_bytes += own.peak_state_bytes;
             sum.hot_keys.extend(own.hot_keys);
             sum.hot_keys.sort_by_key(|key| (Reverse(key.rows), key.port));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::error::Code;
-use crate::ids::{CoreId, Epoch, NodeId};
+use crate::ids::{CoreId, Epoch, NodeId, SplitId};
 use crate::operators::lookup::LookupCounts;
 use crate::operators::{LastRejected, Watermark};
 
@@ -176,6 +176,40 @@ pub struct StateIo {
     pub relief_permille: u32,
 }
 
+/// What one core has done since the start. All counts date from the same moment, so that rates can be taken from them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct CoreActivity {
+    /// The core.
+    pub core: CoreProgress,
+    /// Its nodes, in the graph's order; empty at first.
+    pub nodes: Vec<NodeActivity>,
+}
+
+/// What a node has done on one core.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct NodeActivity {
+    /// See [`NodeProgress::rows_in`].
+    pub rows_in: u64,
+    /// See [`NodeProgress::rows_out`].
+    pub rows_out: u64,
+    /// See [`NodeProgress::state_bytes`].
+    pub state_bytes: u64,
+    /// Time spent in its calls.
+    pub busy: Duration,
+    /// Time in which a downstream queue was full, or a source waited for a checkpoint.
+    pub blocked: Duration,
+    /// Time spent waiting for a sink's writer, a lookup table or state on disk.
+    pub waiting: Duration,
+    /// Its watermark; `None` for a source that is idle on this core.
+    pub watermark: Option<Watermark>,
+    /// The split that holds a source's watermark back.
+    pub slowest_split: Option<String>,
+    /// The split whose name was last requested.
+    pub(crate) requested_split: Option<SplitId>,
+}
+
 /// The progress that one core publishes.
 #[derive(Clone, Debug, Default)]
 pub struct CoreSnapshot {
@@ -193,6 +227,8 @@ pub struct CoreSnapshot {
     pub outages: Vec<(String, String)>,
     /// Usage of its nodes' input queues.
     pub queue: QueueUse,
+    /// Refreshed less often than the rest.
+    pub activity: CoreActivity,
 }
 
 /// Lets the watermark of a source that is idle on a core, such as one without a partition there, follow that of the other cores.
