@@ -9,6 +9,7 @@ Examples:
   kubectl tiderace status                       list the jobs in the namespace
   kubectl tiderace status orders                one job: conditions, rates, lag, restarts, pods, events
   kubectl tiderace status orders --watch        the same, refreshed continuously
+  kubectl tiderace console orders               open the job's web console
   kubectl tiderace check -f job.yaml            validate a manifest without applying it
   kubectl tiderace diff -f job.yaml             what applying it would do to the job's state
   kubectl tiderace rollback orders              return to the previous revision, with the state
@@ -61,6 +62,12 @@ pub(crate) enum Command {
         after_help = "Examples:\n  kubectl tiderace top\n  kubectl tiderace top orders --watch\n  kubectl tiderace top --all-namespaces"
     )]
     Top(TopArgs),
+
+    /// Open a job's web console in the browser
+    #[command(
+        after_help = "The job needs a role with monitor: true in spec.serving. If you may read the Secret with that role's password, you are signed in; otherwise the page asks for it."
+    )]
+    Console(ConsoleArgs),
 
     /// Validate a manifest in the cluster, with the image that would run it, without applying it
     #[command(after_help = CHECK_HELP)]
@@ -372,6 +379,25 @@ pub(crate) struct CopyArgs {
     /// The worker to copy from
     #[arg(long, value_name = "ORDINAL", default_value_t = 0)]
     pub worker: u32,
+}
+
+/// Arguments of `console`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ConsoleArgs {
+    /// The job
+    pub job: String,
+
+    /// The role to sign in as [default: the first with monitor: true]
+    #[arg(long, value_name = "NAME")]
+    pub role: Option<String>,
+
+    /// The local port [default: a free one]
+    #[arg(long)]
+    pub port: Option<u16>,
+
+    /// Print the address without starting a browser
+    #[arg(long)]
+    pub no_open: bool,
 }
 
 /// Arguments of `logs`.

@@ -4,11 +4,13 @@
 //! arguments ─ cli ─▶ command ─ user's kubeconfig ─▶ API server ─┬─ objects, events, logs
 //!                                                               └─ proxy to a worker's plain port: /metrics
 //! ```
-//! It has only the calling user's permissions. It reads no Secrets, and queries workers only for what Prometheus can read too.
+//! It has only the calling user's permissions. Except for `console`, it reads no Secrets, and queries workers only for what
+//! Prometheus can read too.
 
 mod archive;
 mod change;
 mod cli;
+mod console;
 mod copy;
 mod diff;
 mod format;
@@ -130,6 +132,7 @@ async fn run(session: &Session, command: Command, out: &mut dyn Write) -> anyhow
     match command {
         Command::Status(arguments) => status::run(session, &arguments, out).await,
         Command::Top(arguments) => top::run(session, &arguments, out).await,
+        Command::Console(arguments) => console::run(session, &arguments, out).await,
         Command::Check(arguments) => plan::check(session, &arguments, out).await,
         Command::Explain(arguments) => plan::explain(session, &arguments, out).await,
         Command::Diff(arguments) => diff::run(session, &arguments, out).await,
