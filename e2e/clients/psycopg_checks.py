@@ -1,0 +1,184 @@
+"""Checks psycopg against job.sql. A real PostgreSQL is the oracle for values and for the state of a session."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import unittest
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+
+import psycopg
+from psycopg import errors
+
+URL = sys.argv.pop(1)
+
+VALUES = {
+    "bool": ["t", "off"],
+    "int2": ["-32768"],
+    "int4": ["2147483647"],
+    "int8": ["-9223372036854775808"],
+    "float4": ["0.1", "1e6", "0.0001"],
+    "float8": ["1e15", "-1.5e-7", "1e300", "NaN", "-Infinity"],
+    "numeric": ["0", "0.00", "-12.50", "100000000", "0.00001", "1.5e3", "9" * 38, "0." + "1" * 38],
+    "text": ["", "it's ${HOME} \\ é"],
+    "bytea": ["\\x00ff"],
+    "date": ["0001-01-01", "2024-02-29 +02"],
+    "time": ["23:59:59.99999"],
+    "timestamp": ["1969-12-31 23:59:59.5", "9999-12-31 00:00:00+02"],
+    "timestamptz": ["2024-07-01 12:00:00", "2024-01-01T00:00:00+05:30", "1800-01-01 00:00:00Z"],
+    "interval": ["0 days", "1 year 2 mons", "-1 days +100:00:00.5"],
+    "text[]": ["{}", '{a, "b c",NULL,"null","","\\"\\\\,"}'],
+    "numeric[]": ["{1.50,NULL,-200.25}"],
+    "bytea[]": ['{"\\\\x01"}'],
+    "timestamptz[]": ['{"2024-01-01 00:00:00+00"}'],
+}
+
+SESSION = """
+-- only a comment
+SET application_name = 'a'
+SET application_name = 'b'; SELECT 1 / 0
+SHOW application_name
+BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY
+SHOW TRANSACTION ISOLATION LEVEL
+SET LOCAL application_name TO c
+SAVEPOINT s
+SET application_name = 'd'
+SELECT missing
+SELECT 1
+ROLLBACK TO s
+SELECT current_setting('application_name')
+DECLARE c NO SCROLL CURSOR FOR SELECT x FROM generate_series(1, 5) AS t(x) ORDER BY x
+DECLARE h CURSOR WITH HOLD FOR SELECT count(*), upper('a;b') FROM generate_series(1, 5)
+FETCH 2 FROM c
+MOVE c
+FETCH ALL c
+FETCH c
+COMMIT
+SHOW application_name
+SHOW transaction_isolation
+FETCH c
+FETCH h
+DECLARE c CURSOR FOR SELECT 1
+BEGIN; SELECT * FROM missing
+COMMIT
+SET TIME ZONE 'GMT-02:00'; SELECT '2024-01-01 00:00:00'::timestamptz AS t
+SET TIME ZONE -7; SELECT '2024-01-01 00:00:00Z'::timestamptz AS t
+SET missing = 1
+DEALLOCATE missing
+DISCARD ALL
+SHOW application_name
+SELECT current_user, current_schema, 'pg_catalog.x ${HOME}' AS kept, '\\x01ff'::bytea AS b
+SELEC 1
+"""
+
+
+class Checks(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        home = cls.enterClassContext(tempfile.TemporaryDirectory())
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            port = probe.getsockname()[1]
+        script = Path(__file__).parent / "../services/postgres.sh"
+        environment = os.environ | {"TIDERACE_E2E_HOME": home, "TIDERACE_PG_PORT": str(port)}
+        cls.addClassCleanup(subprocess.run, [script, "stop"], env=environment, check=True)
+        subprocess.run([script, "start"], env=environment, check=True, stdout=subprocess.DEVNULL)
+        cls.oracle_url = f"postgresql://tiderace:tiderace@127.0.0.1:{port}/tiderace"
+
+    def setUp(self):
+        self.ours, self.oracle = (
+            self.enterContext(psycopg.connect(url, autocommit=True, options="-c TimeZone=Europe/Berlin"))
+            for url in (URL, self.oracle_url)
+        )
+
+    def rows(self, sql, *parameters, **options):
+        return self.ours.execute(sql, parameters, **options).fetchall()
+
+    def test_values_have_the_same_bytes_in_both_formats(self):
+        def echo(connection, oid, values, sent, wanted):
+            sql = "SELECT " + ", ".join(f"${n + 1}" for n in range(len(values)))
+            result = connection.pgconn.exec_params(sql.encode(), values, [oid] * len(values), [sent] * len(values), wanted)
+            self.assertEqual((result.error_message, result.ftype(0)), (b"", oid))
+            return [result.get_value(0, n) for n in range(len(values))]
+
+        for name, texts in VALUES.items():
+            with self.subTest(name):
+                oid = psycopg.postgres.types.get_oid(name)
+                written = [text.encode() for text in texts] + [None]
+                text, binary = (echo(self.oracle, oid, written, 0, wanted) for wanted in (0, 1))
+                self.assertEqual(echo(self.ours, oid, written, 0, 1), binary)
+                self.assertEqual(echo(self.ours, oid, binary, 1, 0), text)
+                if name not in ("text", "bytea"):
+                    cut = self.ours.pgconn.exec_params(b"SELECT $1", [binary[0][:-1]], [oid], [1])
+                    self.assertIn(b"TR-2003", cut.error_message)
+
+    def test_a_session_goes_through_the_same_states(self):
+        def outcome(connection, sql):
+            result = connection.pgconn.exec_(sql.encode())
+            columns = [(result.fname(c), [result.get_value(r, c) for r in range(result.ntuples)]) for c in range(result.nfields)]
+            state = connection.info.transaction_status, connection.info.parameter_status("application_name")
+            return result.status, result.command_status, result.error_field(ord("C")), columns, state
+
+        for sql in SESSION.splitlines():
+            with self.subTest(sql):
+                self.assertEqual(outcome(self.ours, sql), outcome(self.oracle, sql))
+
+    def test_copy_escapes_alike(self):
+        def copied(connection, options):
+            query = """SELECT 'a\tb\\\n' AS "x,y", '' AS e, NULL AS n, '"' AS q"""
+            with connection.cursor().copy(f"COPY ({query}) TO STDOUT {options}") as copy:
+                return b"".join(copy)
+
+        for options in ("", "WITH (FORMAT csv, HEADER)"):
+            self.assertEqual(copied(self.ours, options), copied(self.oracle, options))
+
+    def test_types_that_postgresql_lacks(self):
+        times = date(2024, 2, 29), datetime.fromisoformat("2024-02-29 12:00:00.5"), datetime(2024, 2, 29, 12, tzinfo=UTC)
+        expected = (1, 2**64 - 1, *times, [1, None], [[1], [1, 1]], {"a": 1}, {"x": 1}, timedelta(0))
+        for binary in (False, True):
+            self.assertEqual(self.rows("SELECT *, clock - clock FROM kinds", binary=binary), [expected])
+
+    def test_parameters_are_inferred_and_never_rounded(self):
+        for price, expected in [("0.25", [(1,)]), ("0.251", []), (Decimal("0.50"), [(2,)]), (Decimal("1e20"), []), (None, [])]:
+            self.assertEqual(self.rows("SELECT id FROM items WHERE price = %s", price, prepare=True), expected)
+        self.assertEqual(self.rows("SELECT id FROM items WHERE id = %s", Decimal("1.4")), [])
+        self.assertEqual(self.rows("SELECT id FROM items WHERE id = ANY(%s) ORDER BY 1 LIMIT %s", [9, 7, 8], 2), [(7,), (8,)])
+        self.assertEqual(self.rows("SELECT id FROM items WHERE name = ANY(%s)", ["item 4", "x"]), [(4,)])
+
+    def test_prepared_statements_follow_the_settings(self):
+        for zone, hour in [("UTC", 12), ("Asia/Tokyo", 21)]:
+            self.ours.execute(f"SET TIME ZONE '{zone}'")
+            self.assertEqual(self.rows("SELECT extract(hour FROM instant) FROM kinds", prepare=True), [(hour,)])
+            self.assertEqual(self.rows("SELECT setting FROM pg_settings WHERE name = 'TimeZone'", prepare=True), [(zone,)])
+
+    def test_a_named_cursor_in_an_implicit_transaction(self):
+        self.ours.autocommit = False
+        with self.ours.cursor("c", binary=True) as cursor:
+            cursor.execute("SELECT id FROM items WHERE id > %s ORDER BY id", [10])
+            self.assertEqual([row[0] for row in cursor], list(range(11, 3001)))
+
+    def test_a_subscription_streams_until_it_is_canceled(self):
+        changes = self.ours.cursor().stream("SUBSCRIBE kinds")
+        self.assertEqual(next(changes)[1:3], (1, 1))
+        self.ours.cancel_safe()
+        self.assertRaisesRegex(errors.QueryCanceled, "TR-6004", next, changes)
+        with self.assertRaises(errors.QueryCanceled), self.ours.cursor().copy("COPY (SUBSCRIBE kinds) TO STDOUT") as copy:
+            self.assertEqual(copy.read_row()[1:3], ("1", "1"))
+            self.ours.cancel()
+            copy.read_row()
+
+    def test_an_error_points_at_its_place(self):
+        sql = "SELECT 'é';\nSELECT 'é', missing FROM items"
+        with self.assertRaises(errors.UndefinedColumn) as caught:
+            self.ours.execute(sql)
+        self.assertEqual(caught.exception.diag.statement_position, str(sql.index("missing") + 1))
+
+    def test_logins(self):
+        psycopg.connect(URL, max_protocol_version="latest").close()
+        for wrong in ("password", "user", "dbname"):
+            self.assertRaisesRegex(psycopg.OperationalError, "TR-6000", psycopg.connect, URL, **{wrong: "wrong"})
+
+
+unittest.main()

@@ -1,0 +1,72 @@
+#!/usr/bin/env bash
+# Real PostgreSQL clients, for the tests of serving. The checks are in e2e/clients.
+#
+#   sql-clients.sh install
+#   sql-clients.sh psql ARGUMENT…
+#   sql-clients.sh psycopg|jdbc|pgx URL   runs that driver's checks against e2e/clients/job.sql
+#   sql-clients.sh lint
+#
+# A client whose language isn't installed exits with 77, so its test skips. In CI that is a failure.
+HERE=$(dirname "$(readlink -f "$0")")
+. "$HERE/_lib.sh"
+SERVICE=sql-clients
+CHECKS=$HERE/../clients
+PSYCOPG=3.3.11
+JDBC=42.7.8
+PATH=$PATH:/usr/local/go/bin
+
+# available CLIENT
+available() {
+  case $1 in
+    psql) command -v psql ;;
+    psycopg) command -v psql && python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' ;;
+    jdbc) command -v javac && command -v mvn ;;
+    pgx) command -v go ;;
+  esac >/dev/null 2>&1 && return
+  "$HERE/../../.ci/skip" "cannot test $1: the clients need PostgreSQL, Python 3.11 with venv, a JDK with Maven, and Go" || exit 1
+  return 1
+}
+
+# install CLIENT: sets DIST, whose name changes with what it is built from.
+install() {
+  local key
+  case $1 in
+    psql) return ;;
+    psycopg) key=$PSYCOPG ;;
+    jdbc) key=$JDBC-$(cksum <"$CHECKS/JdbcChecks.java") ;;
+    pgx) key=$(cat "$CHECKS"/pgx/* | cksum) ;;
+  esac
+  DIST=$E2E_DIST/$1-${key%% *}
+  e2e_install_once "$DIST" build "$1" >&2
+}
+
+build() {
+  say "installing $1"
+  mkdir -p "$DIST"
+  case $1 in
+    psycopg)
+      python3 -m venv --clear "$DIST"
+      "$DIST/bin/pip" install --quiet --disable-pip-version-check "psycopg[binary]==$PSYCOPG" ;;
+    jdbc)
+      (cd "$DIST" && mvn -B -q -ntp dependency:copy "-Dartifact=org.postgresql:postgresql:$JDBC" -DoutputDirectory=.)
+      javac -Xlint:all -Werror -d "$DIST" "$CHECKS/JdbcChecks.java" ;;
+    # Without optimization it builds faster.
+    pgx) (cd "$CHECKS/pgx" && CGO_ENABLED=0 go build -buildvcs=false -gcflags='all=-N -l' -o "$DIST/checks") ;;
+  esac
+  touch "$DIST/.complete"
+}
+
+case ${1:-} in
+  psql | psycopg | jdbc | pgx)
+    available "$1" || exit 77
+    install "$1" ;;&
+  psql) exec psql -X "${@:2}" ;;
+  psycopg) exec "$DIST/bin/python" -B "$CHECKS/psycopg_checks.py" "${@:2}" ;;
+  jdbc) exec java -XX:TieredStopAtLevel=1 -Duser.timezone=GMT+05:30 -cp "$DIST:$DIST/*" JdbcChecks "$2" ;;
+  pgx) exec "$DIST/checks" "$2" ;;
+  install) for client in psql psycopg jdbc pgx; do if available $client; then install $client; fi; done ;;
+  lint)
+    "$HERE/lake-tools.sh" python -m ruff check --quiet --no-cache "$CHECKS" || [ $? = 77 ]
+    if available pgx; then diff "$CHECKS/pgx/main.go" <(gofmt "$CHECKS/pgx/main.go"); fi ;;
+  *) die "usage: ${0##*/} install|lint|psql ARGUMENT…|psycopg URL|jdbc URL|pgx URL" ;;
+esac

@@ -1,0 +1,59 @@
+//! What a client can learn about the job. Everything here leaves out the views that its role may not read.
+
+mod functions;
+mod information_schema;
+mod pg_catalog;
+mod relations;
+pub(crate) mod scope;
+pub(crate) mod show;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiderace_access::Login;
+use tiderace_base::error::Code;
+use tiderace_views::ViewInfo;
+
+use crate::error::{Error, Result};
+use crate::job::{Run, run_ended};
+use crate::settings::Settings;
+use crate::sql::command::Name;
+
+/// Lets subscribers receive the last checkpoint of a run, whose token is the one that resumes.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(crate) struct Catalog {
+    pub run: Arc<Run>,
+    pub login: Login,
+    pub settings: Settings,
+    pub process_id: i32,
+}
+
+impl Catalog {
+    pub fn views(&self) -> impl Iterator<Item = &ViewInfo> {
+        self.run.views.list().iter().filter(|view| self.login.may_select(&view.name))
+    }
+
+    pub fn view(&self, name: &Name) -> Result<&ViewInfo> {
+        let view = name.find(self.run.views.list(), |view| &view.name).ok_or_else(|| {
+            Error::new(Code::UnknownView, format!("materialized view '{}' does not exist", name.text))
+                .hint("SHOW VIEWS lists them")
+        })?;
+        self.login.require_select(&view.name)?;
+        Ok(view)
+    }
+
+    /// Completes when the client must be disconnected.
+    pub async fn closed(&self) -> Error {
+        let ended = async {
+            self.run.ended.cancelled().await;
+            tokio::time::sleep(DRAIN_TIME).await;
+        };
+        tokio::select! {
+            reason = self.login.revoked() => Error::from(reason).fatal(),
+            () = ended => run_ended(),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! A result that is read in parts.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use arrow::array::RecordBatch;
+use futures::{StreamExt, stream};
+use tiderace_views::Rows;
+use tokio::time::Instant;
+
+use crate::error::Result;
+use crate::lease::Lease;
+use crate::values::rows::Columns;
+
+/// Rows encoded at a time, so that other connections get their turn.
+const BATCH_ROWS_MAX: usize = 1024;
+
+pub(crate) struct Cursor {
+    pub columns: Columns,
+    input: Input,
+}
+
+enum Input {
+    Query(Lease<Batches>),
+    Subscription(Batches),
+}
+
+struct Batches {
+    rows: Rows,
+    /// The part of the last batch that wasn't asked for yet.
+    rest: Option<RecordBatch>,
+}
+
+impl Cursor {
+    pub fn query(columns: Columns, rows: Rows, deadline: Instant) -> Self {
+        Self { columns, input: Input::Query(Lease::new(Batches { rows, rest: None }, deadline)) }
+    }
+
+    pub fn subscription(columns: Columns, rows: Rows) -> Self {
+        Self { columns, input: Input::Subscription(Batches { rows, rest: None }) }
+    }
+
+    pub fn is_subscription(&self) -> bool {
+        matches!(self.input, Input::Subscription(_))
+    }
+
+    /// From one to `rows_max` rows, or `None` at the end. Cancel-safe.
+    pub async fn next(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {
+        poll_fn(|context| match &mut self.input {
+            Input::Query(lease) => lease.with(|batches| batches.poll(context, rows_max))?,
+            Input::Subscription(batches) => batches.poll(context, rows_max),
+        })
+        .await
+    }
+}
+
+impl Batches {
+    fn poll(&mut self, context: &mut std::task::Context<'_>, rows_max: usize) -> Poll<Result<Option<RecordBatch>>> {
+        loop {
+            if let Some(batch) = self.rest.take().filter(|batch| batch.num_rows() > 0) {
+                let count = rows_max.min(BATCH_ROWS_MAX);
+                if batch.num_rows() <= count {
+                    return Poll::Ready(Ok(Some(batch)));
+                }
+                self.rest = Some(batch.slice(count, batch.num_rows() - count));
+                return Poll::Ready(Ok(Some(batch.slice(0, count))));
+            }
+            self.rest = std::task::ready!(self.rows.poll_next_unpin(context)).transpose()?;
+            if self.rest.is_none() {
+                self.rows = stream::empty().boxed();
+                return Poll::Ready(Ok(None));
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Subscriptions as server-sent events.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use serde::Deserialize;
+use tiderace_access::{HttpError, Login};
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::time::interval_text::with_interval_texts;
+use tiderace_connect::format::cells::write_json_string;
+use tiderace_connect::format::{JsonOptions, RecordWriter};
+use tiderace_views::Change;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::error::{Error, Result};
+use crate::limits::WRITE_TIMEOUT;
+use crate::server::Server;
+use crate::sql::command::{Name, Subscribe};
+use crate::subscribe::{self, Changes};
+use crate::wire::slow_reader;
+
+/// Keeps proxies from closing a quiet stream.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+const CHUNK_BYTES: usize = 64 << 10;
+/// One of them is reserved for the last event.
+const QUEUED_CHUNKS_MAX: usize = 3;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Options {
+    snapshot: Option<bool>,
+    read: Option<String>,
+    after: Option<String>,
+}
+
+impl Server {
+    /// Serves `GET /v1/views/{name}/changes`. It checks the login itself, and needs `ConnectInfo<SocketAddr>`.
+    pub fn router(&self) -> Router {
+        Router::new().route("/v1/views/{name}/changes", get(changes)).with_state(self.clone())
+    }
+}
+
+async fn changes(State(server): State<Server>, Path(view): Path<String>, request: Parts) -> Response {
+    let login = match server.access.authenticate(&request) {
+        Ok(login) => login,
+        Err(refusal) => return refusal.into_response(),
+    };
+    match open(&server, login, view, &request).await {
+        Ok(body) => ([(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")], body).into_response(),
+        Err(Error { diagnostic, .. }) => match diagnostic.code {
+            Code::UnknownView => HttpError::new(StatusCode::NOT_FOUND, diagnostic).into_response(),
+            Code::HistoryGone => HttpError::new(StatusCode::GONE, diagnostic).into_response(),
+            _ => HttpError::from(diagnostic).into_response(),
+        },
+    }
+}
+
+async fn open(server: &Server, login: Login, view: String, request: &Parts) -> Result<Body> {
+    let options =
+        Query::<Options>::try_from_uri(&request.uri).map_err(|error| Error::new(Code::BadRequest, error.body_text()))?.0;
+    if options.after.is_some() && (options.snapshot == Some(true) || options.read.as_deref() == Some("latest")) {
+        return Err(Error::new(Code::BadRequest, "'after' cannot be combined with snapshot=true or read=latest"));
+    }
+    let (reader, slot) = server.admit(login)?;
+    let mut catalog = reader.catalog;
+    options.read.iter().try_for_each(|read| catalog.settings.set("tiderace.read", read, false))?;
+    let last_id = request.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let (view, has_snapshot) = (Name { text: view, is_quoted: false }, options.snapshot.unwrap_or(true));
+    let subscribe = Subscribe { view, has_snapshot, has_progress: true, after: last_id.or(options.after) };
+    let subscription = subscribe::start(&catalog, &subscribe).await?;
+    let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
+    // A task, as the body isn't polled while the client doesn't read.
+    tokio::spawn(async move {
+        let Ok(last) = sender.reserve().await else { return };
+        let outcome = tokio::select! {
+            biased;
+            error = catalog.closed() => Err(error),
+            () = sender.closed() => Ok(()),
+            outcome = forward(subscription, has_snapshot && subscribe.after.is_none(), &sender) => outcome,
+        };
+        last.send(last_event(outcome));
+        drop(slot);
+    });
+    Ok(Body::from_stream(futures::stream::poll_fn(move |context| {
+        receiver.poll_recv(context).map(|chunk| chunk.map(Ok::<_, Infallible>))
+    })))
+}
+
+async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::Sender<String>) -> Result<()> {
+    send(sender, format!("event: start\ndata: {{\"snapshot\":{has_snapshot}}}\n\n")).await?;
+    loop {
+        let Ok(change) = timeout(HEARTBEAT, subscription.next()).await else {
+            send(sender, ":\n\n".to_owned()).await?;
+            continue;
+        };
+        match change? {
+            Some(Change::Rows { time, rows, diffs }) => send_rows(sender, time, &rows, &diffs).await?,
+            Some(Change::Progress { time, token }) => {
+                let id = token.map(|token| format!("id: {token}\n")).unwrap_or_default();
+                send(sender, format!("event: progress\n{id}data: {{\"time\":{time}}}\n\n")).await?;
+            }
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn send_rows(sender: &mpsc::Sender<String>, time: u64, rows: &RecordBatch, diffs: &[i64]) -> Result<()> {
+    let rows = with_interval_texts(rows).map_err(Diagnostic::internal)?;
+    let writer = RecordWriter::new(rows.schema_ref(), JsonOptions::default())?;
+    let (cells, mut chunk, mut object) = (writer.cells(&rows)?, String::new(), String::new());
+    for (row, diff) in diffs.iter().enumerate() {
+        object.clear();
+        writer.write(&cells, row, &mut object);
+        let _infallible = write!(chunk, "event: change\ndata: {{\"time\":{time},\"diff\":{diff},\"row\":");
+        // A JSON column may have line breaks between its tokens, which would end the event.
+        chunk.extend(object.split(['\n', '\r']).chain(["}\n\n"]));
+        if chunk.len() >= CHUNK_BYTES || row + 1 == diffs.len() {
+            send(sender, std::mem::take(&mut chunk)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send(sender: &mpsc::Sender<String>, chunk: String) -> Result<()> {
+    sender.send_timeout(chunk, WRITE_TIMEOUT).await.map_err(|_| slow_reader())
+}
+
+fn last_event(outcome: Result<()>) -> String {
+    let Err(Error { diagnostic, .. }) = outcome else { return "event: end\ndata: {}\n\n".to_owned() };
+    let mut event = format!("event: error\ndata: {{\"code\":\"{}\",\"message\":", diagnostic.code);
+    write_json_string(&diagnostic.message, &mut event);
+    event + "}\n\n"
+}

@@ -1,0 +1,36 @@
+//! The PostgreSQL protocol for the views of a running job.
+//!
+//! ```text
+//! socket ─ wire ─ login ─ session ─┐           ┌─ sql: commands, rewrites
+//!      server-sent events: events ─┼─ reader ──┼─ catalog: pg_catalog, information_schema, SHOW
+//!          the console: text_rows ─┘           └─ tiderace-views ─▶ cursor ─▶ values
+//! ```
+//!
+//! It holds no rows and plans no queries, which `tiderace-views` does, and it cannot change the job.
+//! `docs/design/pgwire.md` gives the reasons for its design.
+
+#![forbid(unsafe_code)]
+
+mod catalog;
+mod cursor;
+mod error;
+mod events;
+mod job;
+mod lease;
+mod limits;
+mod listener;
+mod login;
+mod reader;
+mod server;
+mod session;
+mod settings;
+mod sql;
+mod subscribe;
+mod text_rows;
+mod values;
+mod wire;
+
+pub use job::JobInfo;
+pub use login::Tls;
+pub use server::Server;
+pub use text_rows::TextRows;

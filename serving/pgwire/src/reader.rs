@@ -1,0 +1,211 @@
+//! Prepares and opens the statements that produce rows, for one client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::ScalarValue;
+use futures::{StreamExt, stream};
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::time::Zone;
+use tiderace_views::{Snapshot, Statement};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::catalog::scope::QueryScope;
+use crate::catalog::{Catalog, show};
+use crate::cursor::Cursor;
+use crate::error::{Error, Result};
+use crate::job::run_ended;
+use crate::lease::Lease;
+use crate::limits::COLUMNS_MAX;
+use crate::sql::command::{Query, Source};
+use crate::subscribe;
+use crate::values::parameters::needs_more_digits;
+use crate::values::rows::{Column, Columns};
+
+/// An estimate of a plan's size per byte of its SQL and per column.
+const PLAN_BYTES_PER_ITEM: usize = 128;
+
+pub(crate) struct Reader {
+    pub catalog: Catalog,
+    plan_bytes: Arc<Semaphore>,
+    /// The snapshot of a `REPEATABLE READ` transaction, and when it expires.
+    pinned: Option<(Lease<Snapshot>, Instant)>,
+    /// Whether the transaction has read a view.
+    pub has_read: bool,
+}
+
+/// What a statement takes and returns.
+#[derive(Default)]
+pub(crate) struct Description {
+    pub columns: Columns,
+    pub parameters: Vec<DataType>,
+    plan: Option<(Plan, OwnedSemaphorePermit)>,
+}
+
+struct Plan {
+    statement: Statement,
+    /// `None` if it contains catalog rows or settings, which go stale.
+    reusable_in: Option<Zone>,
+}
+
+impl Reader {
+    pub fn new(catalog: Catalog, plan_bytes: Arc<Semaphore>) -> Self {
+        Self { catalog, plan_bytes, pinned: None, has_read: false }
+    }
+
+    pub async fn describe(&self, source: &Source, declared: &[Option<DataType>]) -> Result<Description> {
+        let schema = match source {
+            Source::Query(query) => return self.describe_query(query, declared).await,
+            Source::Subscribe(request) => subscribe::schema(&self.catalog.view(&request.view)?.schema, request.has_progress),
+            Source::Show(name) => show::show(&self.catalog, name)?.schema(),
+            Source::Columns(name) => show::columns(&self.catalog, name)?.schema(),
+        };
+        Ok(Description { columns: Column::all(&schema), ..Description::default() })
+    }
+
+    async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
+        let plan = self.plan(query, &self.infer_arrays(query, declared).await?).await?;
+        let (columns, parameters) = (self.columns(query, &plan.statement), plan.statement.parameters().to_vec());
+        let bytes = (query.sql.len() + columns.len()) * PLAN_BYTES_PER_ITEM;
+        let permit = plan.reusable_in.and_then(|_| self.plan_bytes.clone().try_acquire_many_owned(bytes as u32).ok());
+        Ok(Description { columns, parameters, plan: permit.map(|permit| (plan, permit)) })
+    }
+
+    /// Adds the types of the parameters of `ANY` and `ALL`, which the planner doesn't infer.
+    async fn infer_arrays(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Vec<Option<DataType>>> {
+        let declared_type = |index: usize| declared.get(index).cloned().flatten();
+        let variant =
+            query.scalar_variant.as_ref().filter(|(_, arrays)| arrays.iter().any(|index| declared_type(*index).is_none()));
+        let Some((sql, arrays)) = variant else { return Ok(declared.to_vec()) };
+        let scalars: Vec<_> =
+            (0..declared.len()).map(|index| declared_type(index).filter(|_| !arrays.contains(&index))).collect();
+        let plan = self.plan(&Query { sql: sql.clone(), calls: query.calls.clone(), ..Query::default() }, &scalars).await?;
+        let types = plan.statement.parameters().iter().cloned().enumerate().map(|(index, inferred)| {
+            declared_type(index).or(Some(if arrays.contains(&index) { DataType::new_list(inferred, true) } else { inferred }))
+        });
+        Ok(types.collect())
+    }
+
+    /// Opens a statement. A prepared one comes with its description and the values of its parameters.
+    pub async fn open(&mut self, source: &Source, prepared: Option<(&Description, Vec<ScalarValue>)>) -> Result<Cursor> {
+        if self.catalog.run.ended.is_cancelled() {
+            return Err(run_ended());
+        }
+        match source {
+            Source::Query(query) => match prepared {
+                Some((description, values)) => self.open_prepared(query, description, values).await,
+                None => self.open_query(query).await,
+            },
+            Source::Subscribe(_) if self.pinned.is_some() => {
+                Err(Error::unsupported("SUBSCRIBE after a query in a REPEATABLE READ transaction")
+                    .hint("it would not start at the transaction's snapshot; SUBSCRIBE sends a snapshot of its own"))
+            }
+            Source::Subscribe(request) => {
+                let subscription = subscribe::start(&self.catalog, request).await?;
+                let columns = Column::all(&subscribe::schema(subscription.schema(), request.has_progress));
+                Ok(Cursor::subscription(columns, subscribe::rows(subscription, request.has_progress)))
+            }
+            Source::Show(name) => Ok(self.list(show::show(&self.catalog, name)?)),
+            Source::Columns(name) => Ok(self.list(show::columns(&self.catalog, name)?)),
+        }
+    }
+
+    pub fn end_transaction(&mut self) {
+        (self.pinned, self.has_read) = (None, false);
+        self.catalog.settings.end_transaction();
+    }
+
+    async fn open_query(&mut self, query: &Query) -> Result<Cursor> {
+        let statement = self.plan(query, &[]).await?.statement;
+        if !statement.parameters().is_empty() {
+            return Err(Error::request("42P02", "there is no value for parameter $1"));
+        }
+        self.execute(&statement, self.columns(query, &statement), Vec::new()).await
+    }
+
+    async fn open_prepared(&mut self, query: &Query, description: &Description, values: Vec<ScalarValue>) -> Result<Cursor> {
+        let exact_type = |(value, planned): (&ScalarValue, &DataType)| match value.data_type() {
+            own if needs_more_digits(&own, planned) => Some(own),
+            _ => Some(planned.clone()),
+        };
+        let types: Vec<_> = values.iter().zip(&description.parameters).map(exact_type).collect();
+        let has_planned_types = types.iter().flatten().eq(&description.parameters);
+        let statement = match &description.plan {
+            Some((plan, _)) if has_planned_types && plan.reusable_in == Some(self.catalog.settings.zone()) => &plan.statement,
+            _ => &self.plan(query, &types).await?.statement,
+        };
+        self.execute(statement, description.columns.clone(), values).await
+    }
+
+    async fn plan(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Plan> {
+        let scope = Arc::new(QueryScope::new(self.catalog.clone(), &query.calls));
+        let planned = self.catalog.run.views.prepare(&query.sql, declared, scope.clone()).await;
+        let statement = planned.map_err(|error| locate(error, query))?;
+        if statement.schema().fields().len() > COLUMNS_MAX {
+            return Err(Error::limit(format!("the result has more than {COLUMNS_MAX} columns"), "select fewer"));
+        }
+        Ok(Plan { statement, reusable_in: (!scope.was_used()).then(|| self.catalog.settings.zone()) })
+    }
+
+    async fn execute(&mut self, statement: &Statement, columns: Columns, values: Vec<ScalarValue>) -> Result<Cursor> {
+        statement.views().iter().try_for_each(|view| self.catalog.login.require_select(view))?;
+        let (snapshot, deadline) =
+            if statement.views().is_empty() { (Snapshot::default(), self.deadline()) } else { self.snapshot().await? };
+        Ok(Cursor::query(columns, statement.execute(&snapshot, values), deadline))
+    }
+
+    async fn snapshot(&mut self) -> Result<(Snapshot, Instant)> {
+        if let Some((lease, deadline)) = &self.pinned {
+            return lease.with(|snapshot| (snapshot.clone(), *deadline));
+        }
+        let (snapshot, deadline) = (self.catalog.run.views.snapshot(self.catalog.settings.read()).await?, self.deadline());
+        self.pinned = self.catalog.settings.is_repeatable().then(|| (Lease::new(snapshot.clone(), deadline), deadline));
+        self.has_read = true;
+        Ok((snapshot, deadline))
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.catalog.settings.snapshot_timeout()
+    }
+
+    fn list(&self, batch: RecordBatch) -> Cursor {
+        Cursor::query(Column::all(batch.schema_ref()), stream::iter([Ok(batch)]).boxed(), self.deadline())
+    }
+
+    /// The planner names a call by its whole text, but clients expect the function's name, as in `SELECT version()`.
+    fn columns(&self, query: &Query, statement: &Statement) -> Columns {
+        let is_given = |name: &str| {
+            ['"', '`'].iter().any(|quote| query.sql.contains(&format!("{quote}{name}{quote}")))
+                || self.catalog.views().any(|view| view.schema.column_with_name(name).is_some())
+        };
+        let column = |field: &FieldRef| {
+            let function = called_function(field.name()).filter(|name| query.calls.contains(name) && !is_given(field.name()));
+            Column::new(function.as_ref().unwrap_or(field.name()), field)
+        };
+        statement.schema().fields().iter().map(column).collect()
+    }
+}
+
+/// `f` for `f(g(x))`, but nothing for `f(x) + g(x)`.
+fn called_function(expression: &str) -> Option<String> {
+    let (name, arguments) = expression.strip_suffix(')')?.split_once('(')?;
+    arguments.chars().try_fold(0_usize, |depth, c| (depth + usize::from(c == '(')).checked_sub(usize::from(c == ')')))?;
+    Some(name.trim_matches('"').to_ascii_lowercase())
+}
+
+fn locate(error: Diagnostic, query: &Query) -> Error {
+    let before = error.span.filter(|span| span.start > 0).and_then(|span| query.sql.get(..span.start));
+    let position = query.position.zip(before).map(|(start, before)| (start + before.chars().count() + 1) as u32);
+    Error { position, ..error.into() }
+}
+
+/// Cancels `work` after `limit`.
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout(limit, work).await.unwrap_or_else(|_| {
+        Err(Error::new(Code::QueryCanceled, format!("the statement took longer than statement_timeout ({limit:?})"))
+            .hint("filter by a key or an index, or move the work into a materialized view"))
+    })
+}

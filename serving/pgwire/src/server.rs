@@ -1,0 +1,95 @@
+//! What all connections share.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tiderace_access::{Access, Login};
+use tiderace_base::error::Code;
+use tiderace_views::Views;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::catalog::Catalog;
+use crate::error::{Error, Result};
+use crate::job::{JobInfo, Run};
+use crate::limits::{CONNECTIONS_MAX, PLAN_BYTES_MAX};
+use crate::reader::Reader;
+use crate::settings::Settings;
+
+/// The process id and the secret by which a client cancels its statement. Both are random.
+pub(crate) type CancelKey = (i32, i32);
+
+/// Serves the views of a job across its runs. Clones share everything.
+#[derive(Clone)]
+pub struct Server {
+    name: Arc<str>,
+    pub(crate) access: Access,
+    run: watch::Sender<Option<Arc<Run>>>,
+    slots: Arc<Semaphore>,
+    plan_bytes: Arc<Semaphore>,
+    cancels: Arc<Mutex<HashMap<CancelKey, watch::Sender<()>>>>,
+}
+
+impl Server {
+    /// A server whose database has the job's name. It refuses clients until [`Self::start_run`].
+    #[must_use]
+    pub fn new(job_name: &str, access: Access) -> Self {
+        Self {
+            name: job_name.into(),
+            access,
+            run: watch::Sender::new(None),
+            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            plan_bytes: Arc::new(Semaphore::new(PLAN_BYTES_MAX)),
+            cancels: Arc::default(),
+        }
+    }
+
+    /// Serves a new run, and ends the previous one.
+    pub fn start_run(&self, views: Views, job: JobInfo) {
+        self.replace_run(Some(Run { name: self.name.to_string(), views, job, ended: CancellationToken::new() }));
+    }
+
+    /// Closes all connections, as the next run may undo what they have read.
+    pub fn end_run(&self) {
+        self.replace_run(None);
+    }
+
+    /// The number of logged-in connections and event streams.
+    #[must_use]
+    pub fn connections(&self) -> usize {
+        CONNECTIONS_MAX - self.slots.available_permits()
+    }
+
+    fn replace_run(&self, run: Option<Run>) {
+        if let Some(previous) = self.run.send_replace(run.map(Arc::new)) {
+            previous.ended.cancel();
+        }
+    }
+
+    /// Admits a client to the current run, for as long as it keeps the permit.
+    pub(crate) fn admit(&self, login: Login) -> Result<(Reader, OwnedSemaphorePermit)> {
+        let starting = || Error::new(Code::ViewNotServed, "the job is not running").state("57P03").hint("try again shortly");
+        let run = self.run.borrow().clone().ok_or_else(starting)?;
+        let slot = self.slots.clone().try_acquire_owned().map_err(|_| {
+            Error::limit(format!("the job already has {CONNECTIONS_MAX} connections"), "close some, or use a pool").state("53300")
+        })?;
+        let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0 };
+        Ok((Reader::new(catalog, self.plan_bytes.clone()), slot))
+    }
+
+    /// The receiver changes whenever [`Self::cancel`] is called with the key.
+    pub(crate) fn register_cancel(&self) -> (CancelKey, watch::Receiver<()>) {
+        // The first and the last 32 bits of such a UUID are all random.
+        let random = uuid::Uuid::new_v4().as_u128();
+        let key = ((random >> 97) as i32, random as i32);
+        let mut cancels = self.cancels.lock().unwrap_or_else(PoisonError::into_inner);
+        cancels.retain(|_, sender| !sender.is_closed());
+        (key, cancels.entry(key).or_default().subscribe())
+    }
+
+    pub(crate) fn cancel(&self, key: CancelKey) {
+        if let Some(sender) = self.cancels.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
+            sender.send_replace(());
+        }
+    }
+}

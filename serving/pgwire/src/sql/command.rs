@@ -1,0 +1,95 @@
+//! The statements that a client can send.
+
+use std::time::Duration;
+
+#[derive(Debug)]
+pub(crate) enum Command {
+    Empty,
+    Read(Source, Target),
+    Fetch(Fetch),
+    Control(Control),
+}
+
+/// What produces rows.
+#[derive(Debug)]
+pub(crate) enum Source {
+    Query(Query),
+    Subscribe(Subscribe),
+    /// A setting or a list, such as `timezone` or `materialized views`.
+    Show(String),
+    Columns(Name),
+}
+
+/// Where rows go.
+#[derive(Debug)]
+pub(crate) enum Target {
+    Client,
+    Copy(CopyFormat),
+    Cursor { name: String, is_held: bool },
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Query {
+    /// In the planner's dialect.
+    pub sql: String,
+    /// The number of characters before it in the client's text; `None` if it was rewritten.
+    pub position: Option<usize>,
+    /// The words that are followed by a parenthesis, in lower case.
+    pub calls: Vec<String>,
+    /// A variant of it in which the listed array parameters are single values.
+    pub scalar_variant: Option<(String, Vec<usize>)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Subscribe {
+    pub view: Name,
+    pub has_snapshot: bool,
+    pub has_progress: bool,
+    pub after: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Name {
+    pub text: String,
+    pub is_quoted: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CopyFormat {
+    pub is_csv: bool,
+    pub has_header: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub cursor: String,
+    pub count: usize,
+    /// How long to wait for the first row of a subscription.
+    pub timeout: Option<Duration>,
+    /// `MOVE`
+    pub skips: bool,
+}
+
+/// A statement that changes only the session. `None` as a name stands for `ALL`.
+#[derive(Debug)]
+pub(crate) enum Control {
+    Begin(Option<&'static str>),
+    Commit,
+    Rollback,
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    Set { name: String, value: Option<String>, is_local: bool },
+    Reset(Option<String>),
+    Close(Option<String>),
+    Deallocate(Option<String>),
+    DiscardAll,
+}
+
+impl Name {
+    /// The item with this name. Without quotes case doesn't matter, but an exact match wins.
+    pub fn find<'a, T>(&self, items: &'a [T], name_of: impl Fn(&T) -> &str) -> Option<&'a T> {
+        let similar = || items.iter().find(|item| !self.is_quoted && name_of(item).eq_ignore_ascii_case(&self.text));
+        items.iter().find(|item| name_of(item) == self.text).or_else(similar)
+    }
+}

@@ -1,0 +1,324 @@
+//! Splits SQL into commands. Anything that isn't listed here is refused.
+
+use std::collections::BTreeSet;
+
+use tiderace_base::error::Code;
+
+use super::command::{Command, Control, CopyFormat, Fetch, Name, Query, Source, Subscribe, Target};
+use super::rewrite::{rewrite, with_scalar_parameters};
+use super::tokens::{self, Token};
+use crate::error::{Error, Result};
+use crate::limits::NAME_BYTES_MAX;
+use crate::settings::{ISOLATION_LEVELS, parse_duration};
+
+const WRITES: &str = "insert update delete merge upsert truncate create alter drop grant revoke comment refresh reindex vacuum \
+                      analyze cluster lock call do load add import checkpoint stop";
+
+/// A statement that is refused is an error in its place, so that those before it still run.
+pub(crate) fn parse(sql: &str) -> Result<Vec<Result<Command>>> {
+    let tokens = tokens::tokenize(sql)?;
+    let mut commands = Vec::new();
+    for statement in tokens.split(|token| token.is(";")).filter(|statement| !statement.is_empty()) {
+        commands.push(Parser(statement).whole(Parser::command));
+        if matches!(commands.last(), Some(Err(_))) {
+            break;
+        }
+    }
+    Ok(if commands.is_empty() { vec![Ok(Command::Empty)] } else { commands })
+}
+
+pub(crate) fn parse_one(sql: &str) -> Result<Command> {
+    let [command] = parse(sql)?.try_into().map_err(|_| Error::new(Code::Syntax, "only one statement is allowed here"))?;
+    command
+}
+
+/// Parses the name of a view, with or without its schema.
+pub(crate) fn parse_name(text: &str) -> Result<Name> {
+    Parser(&tokens::tokenize(text)?).whole(Parser::relation)
+}
+
+pub(crate) fn check_name(name: String) -> Result<String> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Error::limit(format!("a name is longer than {NAME_BYTES_MAX} bytes"), "use a shorter name"));
+    }
+    Ok(name)
+}
+
+/// The tokens that are left.
+struct Parser<'a>(&'a [Token<'a>]);
+
+impl<'a> Parser<'a> {
+    fn whole<T>(mut self, rule: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let parsed = rule(&mut self)?;
+        if self.0.is_empty() { Ok(parsed) } else { Err(self.expected("the end of the statement")) }
+    }
+
+    fn command(&mut self) -> Result<Command> {
+        if self.take("copy") {
+            self.copy()
+        } else if self.take("declare") {
+            self.declare()
+        } else if self.is_at("fetch move") {
+            self.fetch().map(Command::Fetch)
+        } else if let Some(control) = self.control()? {
+            Ok(Command::Control(control))
+        } else {
+            Ok(Command::Read(self.source()?, Target::Client))
+        }
+    }
+
+    fn source(&mut self) -> Result<Source> {
+        if self.is_at("select with values (") {
+            query(std::mem::take(&mut self.0))
+        } else if self.take("table") {
+            select_all(std::mem::take(&mut self.0))
+        } else if self.take("subscribe") {
+            self.subscribe().map(Source::Subscribe)
+        } else if self.take("show columns from|in") || self.take("describe|desc") {
+            self.relation().map(Source::Columns)
+        } else if self.take("show create") {
+            Err(Error::unsupported("SHOW CREATE").hint("the job's SQL may contain secrets; use SHOW COLUMNS FROM name"))
+        } else if self.take("show") {
+            self.take("materialized");
+            self.setting().map(Source::Show)
+        } else if self.is_at(WRITES) {
+            Err(Error::new(Code::ReadOnly, format!("{} is not allowed: clients can only read", self.keyword()))
+                .hint("to change the job, edit its SQL; to add rows, send them to a webhook table"))
+        } else if self.is_at("explain prepare execute listen unlisten notify use") {
+            Err(Error::unsupported(format!("{} on a running job", self.keyword())))
+        } else {
+            Err(self.expected("SELECT, SUBSCRIBE or SHOW"))
+        }
+    }
+
+    fn subscribe(&mut self) -> Result<Subscribe> {
+        self.take("to");
+        let view = self.relation()?;
+        let (mut snapshot, mut has_progress) = (None, false);
+        if self.take("with (") {
+            while !self.take(")") {
+                if self.take("snapshot") {
+                    snapshot = Some(self.flag());
+                } else if self.take("progress") {
+                    has_progress = self.flag();
+                } else {
+                    return Err(self.expected("SNAPSHOT or PROGRESS"));
+                }
+                self.take(",");
+            }
+        }
+        let after = self.take("after").then(|| self.string()).transpose()?;
+        if after.is_some() && snapshot == Some(true) {
+            return Err(Error::new(Code::InvalidArgument, "SNAPSHOT cannot be combined with AFTER").hint("remove one of them"));
+        }
+        Ok(Subscribe { view, has_snapshot: snapshot.unwrap_or(true), has_progress, after })
+    }
+
+    fn copy(&mut self) -> Result<Command> {
+        let subject = tokens::split(self.0, "to from")[0];
+        self.0 = &self.0[subject.len()..];
+        if !self.take("to stdout") {
+            return Err(Error::new(Code::ReadOnly, "only COPY … TO STDOUT is allowed").hint("to write a file, use psql's \\copy"));
+        }
+        let source = match subject {
+            [open, inner @ .., close] if open.is("(") && close.is(")") => Parser(inner).whole(Parser::source)?,
+            _ => Parser(subject).whole(Parser::relation).and_then(|_| select_all(subject))?,
+        };
+        let mut format = CopyFormat::default();
+        while !self.0.is_empty() {
+            if self.take("csv|'csv'") {
+                format.is_csv = true;
+            } else if self.take("header") {
+                format.has_header = self.flag();
+            } else if !self.take("with|(|)|,|format|text|'text'") {
+                return Err(Error::unsupported(format!("the COPY option {}", self.keyword()))
+                    .hint("the options are FORMAT text, FORMAT csv and HEADER"));
+            }
+        }
+        Ok(Command::Read(source, Target::Copy(format)))
+    }
+
+    fn declare(&mut self) -> Result<Command> {
+        let name = self.name()?;
+        while self.take("insensitive|asensitive") || self.take("no scroll") {}
+        if self.is_at("scroll binary") {
+            return Err(Error::unsupported(format!("a {} cursor", self.keyword())));
+        }
+        self.expect("cursor")?;
+        let is_held = !self.take("without hold") && self.take("with hold");
+        self.expect("for")?;
+        Ok(Command::Read(self.source()?, Target::Cursor { name, is_held }))
+    }
+
+    fn fetch(&mut self) -> Result<Fetch> {
+        let skips = !self.take("fetch") && self.take("move");
+        self.take("forward|next");
+        if self.is_at("prior first last absolute relative backward - 0") {
+            return Err(Error::unsupported(format!("FETCH {}", self.keyword())).hint("a cursor only moves forward"));
+        }
+        let number = self.0.first().and_then(|token| if token.is("all") { Some(usize::MAX) } else { token.text.parse().ok() });
+        self.0 = &self.0[usize::from(number.is_some())..];
+        self.take("from|in");
+        let mut fetch = Fetch { cursor: self.name()?, count: number.unwrap_or(1), timeout: None, skips };
+        if self.take("with ( timeout") {
+            self.take("=");
+            let invalid = self.expected("a duration such as '1s'");
+            fetch.timeout = Some(parse_duration(&self.string()?).ok_or(invalid)?);
+            self.expect(")")?;
+        }
+        Ok(fetch)
+    }
+
+    fn control(&mut self) -> Result<Option<Control>> {
+        Ok(Some(if self.take("begin") || self.take("start transaction") {
+            self.take("work|transaction");
+            Control::Begin(self.isolation()?)
+        } else if self.take("commit|end") {
+            self.take("work|transaction");
+            Control::Commit
+        } else if self.take("rollback|abort") {
+            self.take("work|transaction");
+            if self.take("to savepoint") || self.take("to") { Control::RollbackTo(self.name()?) } else { Control::Rollback }
+        } else if self.take("savepoint") {
+            Control::Savepoint(self.name()?)
+        } else if self.take("release savepoint") || self.take("release") {
+            Control::Release(self.name()?)
+        } else if self.take("set") {
+            self.set()?
+        } else if self.take("reset") {
+            Control::Reset(self.all_or(Self::setting)?)
+        } else if self.take("close") {
+            Control::Close(self.all_or(Self::name)?)
+        } else if self.take("deallocate prepare") || self.take("deallocate") {
+            Control::Deallocate(self.all_or(Self::name)?)
+        } else if self.take("discard all") {
+            Control::DiscardAll
+        } else {
+            return Ok(None);
+        }))
+    }
+
+    /// The isolation level among a transaction's modes. The others can't matter where nothing is written.
+    fn isolation(&mut self) -> Result<Option<&'static str>> {
+        let mut level = None;
+        loop {
+            if self.take("isolation level") {
+                let found = ISOLATION_LEVELS.iter().find(|level| self.take(level));
+                level = Some(*found.ok_or_else(|| self.expected("an isolation level"))?);
+            } else if !(self.take("read only|write") || self.take("not deferrable") || self.take("deferrable|,")) {
+                return Ok(level);
+            }
+        }
+    }
+
+    fn set(&mut self) -> Result<Control> {
+        let is_local = !self.take("session") && self.take("local");
+        let is_default = self.take("characteristics as");
+        if self.take("transaction") {
+            let name = if is_default { "default_transaction_isolation" } else { "transaction_isolation" };
+            let (name, value) = self.isolation()?.map_or(("transaction_read_only", "on"), |level| (name, level));
+            return Ok(Control::Set { name: name.to_owned(), value: Some(value.to_owned()), is_local });
+        }
+        let name = self.setting()?;
+        self.take("=|to");
+        if self.take("default|local") {
+            return Ok(Control::Set { name, value: None, is_local });
+        }
+        if self.0.is_empty() {
+            return Err(self.expected("a value"));
+        }
+        let items = tokens::split(std::mem::take(&mut self.0), ",");
+        let items: Vec<String> = items.iter().map(|item| item.iter().map(Token::value).collect()).collect();
+        Ok(Control::Set { name, value: Some(items.join(", ")), is_local })
+    }
+
+    fn setting(&mut self) -> Result<String> {
+        let phrases =
+            [("time zone", "timezone"), ("transaction isolation level", "transaction_isolation"), ("names", "client_encoding")];
+        if let Some((_, name)) = phrases.iter().find(|(phrase, _)| self.take(phrase)) {
+            return Ok((*name).to_owned());
+        }
+        let mut parts = vec![self.string().or_else(|_| self.name())?];
+        while self.take(".") {
+            parts.push(self.name()?);
+        }
+        Ok(parts.join(".").to_ascii_lowercase())
+    }
+
+    fn all_or(&mut self, rule: fn(&mut Self) -> Result<String>) -> Result<Option<String>> {
+        if self.take("all") { Ok(None) } else { rule(self).map(Some) }
+    }
+
+    fn flag(&mut self) -> bool {
+        self.take("=");
+        self.take("true|on") || !self.take("false|off")
+    }
+
+    fn relation(&mut self) -> Result<Name> {
+        self.take("public|\"public\" .");
+        let token = self.token("the name of a view", Token::is_name)?;
+        let is_quoted = token.is_quoted_name();
+        Ok(Name { text: if is_quoted { token.value() } else { token.text.to_owned() }, is_quoted })
+    }
+
+    fn name(&mut self) -> Result<String> {
+        check_name(self.token("a name", Token::is_name)?.value())
+    }
+
+    fn string(&mut self) -> Result<String> {
+        Ok(self.token("a string", |token| token.text.starts_with('\''))?.value())
+    }
+
+    fn token(&mut self, what: &str, fits: fn(&Token<'a>) -> bool) -> Result<Token<'a>> {
+        let token = self.0.first().copied().filter(fits).ok_or_else(|| self.expected(what))?;
+        self.0 = &self.0[1..];
+        Ok(token)
+    }
+
+    fn keyword(&self) -> String {
+        self.0.first().map(|token| token.text.to_uppercase()).unwrap_or_default()
+    }
+
+    fn is_at(&self, words: &str) -> bool {
+        self.0.first().is_some_and(|token| token.is_any(words))
+    }
+
+    /// Consumes the whole phrase or nothing. `a|b` matches either word.
+    fn take(&mut self, phrase: &str) -> bool {
+        let mut rest = self.0.iter();
+        let matches = phrase.split(' ').all(|words| rest.next().is_some_and(|token| words.split('|').any(|word| token.is(word))));
+        if matches {
+            self.0 = rest.as_slice();
+        }
+        matches
+    }
+
+    fn expect(&mut self, phrase: &str) -> Result<()> {
+        if self.take(phrase) { Ok(()) } else { Err(self.expected(&phrase.to_uppercase())) }
+    }
+
+    fn expected(&self, what: &str) -> Error {
+        let found = self.0.first().map_or("the end of the statement", |token| token.text);
+        let position = self.0.first().map(|token| token.position as u32 + 1);
+        Error { position, ..Error::new(Code::Syntax, format!("expected {what}, found {found}")) }
+    }
+}
+
+fn query(written: &[Token<'_>]) -> Result<Source> {
+    tokens::check_depth(written)?;
+    let rewritten = rewrite(written);
+    let sql = tokens::text(&rewritten);
+    let position = written.first().filter(|_| sql == tokens::text(written)).map(|token| token.position);
+    let calls: BTreeSet<_> = rewritten.windows(2).filter(|pair| pair[1].is("(")).map(|pair| pair[0].value()).collect();
+    Ok(Source::Query(Query {
+        sql,
+        position,
+        calls: calls.into_iter().collect(),
+        scalar_variant: with_scalar_parameters(&rewritten),
+    }))
+}
+
+fn select_all(from: &[Token<'_>]) -> Result<Source> {
+    tokens::check_depth(from)?;
+    Ok(Source::Query(Query { sql: format!("SELECT * FROM {}", tokens::text(from)), ..Query::default() }))
+}

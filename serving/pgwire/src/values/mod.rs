@@ -1,0 +1,8 @@
+//! Arrow values in PostgreSQL's text and binary formats.
+
+mod encode;
+mod numeric;
+pub(crate) mod parameters;
+pub(crate) mod rows;
+mod time;
+pub(crate) mod types;
