@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::hash::{Hash, Hasher};
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringViewArray};
+use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
@@ -12,6 +13,9 @@ use crate::error::{Code, Diagnostic};
 
 /// Returns the coerced argument types and the result type, or `None` if no signature matches.
 pub(crate) type Typing = fn(&[DataType]) -> Option<(Vec<DataType>, DataType)>;
+
+/// The family of functions that only the planner calls. They are not listed.
+pub(crate) const INTERNAL: &str = "internal";
 
 /// A built-in function.
 #[derive(Debug)]
@@ -36,7 +40,11 @@ pub(crate) struct Function {
 
 /// One evaluation.
 pub(crate) struct Call<'a> {
+    /// The function's name.
+    pub name: &'static str,
     args: &'a [ColumnarValue],
+    /// The size of the results so far, for functions that limit it.
+    pub result_bytes: Cell<u64>,
     /// The number of rows to evaluate.
     pub rows: usize,
     /// The result type.
@@ -47,6 +55,19 @@ impl Call<'_> {
     /// How many arguments there are.
     pub fn arity(&self) -> usize {
         self.args.len()
+    }
+
+    /// The type of argument `index`.
+    pub fn data_type(&self, index: usize) -> DataType {
+        self.args[index].data_type()
+    }
+
+    /// The rows in which argument `index` is NULL.
+    pub fn nulls(&self, index: usize) -> Option<NullBuffer> {
+        match &self.args[index] {
+            ColumnarValue::Scalar(value) => value.is_null().then(|| NullBuffer::new_null(self.rows)),
+            ColumnarValue::Array(array) => array.logical_nulls(),
+        }
     }
 
     /// Argument `index` as text.
@@ -241,7 +262,13 @@ impl ScalarUDFImpl for Builtin {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let is_constant = !args.args.is_empty() && args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant { 1 } else { args.number_rows };
-        let call = Call { args: &args.args, rows, return_type: args.return_type() };
+        let call = Call {
+            name: self.function.name,
+            result_bytes: Cell::new(0),
+            args: &args.args,
+            rows,
+            return_type: args.return_type(),
+        };
         let values = (self.function.eval)(&call)?;
         debug_assert_eq!(values.len(), rows, "{} returned the wrong number of rows", self.function.name);
         if is_constant {

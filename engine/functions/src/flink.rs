@@ -91,7 +91,7 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     FlinkDifference {
         call: "regexp_replace(text, pattern, new)",
         here: "replaces the first match, and \\1 is a group",
-        flink: "replaces all matches, and $1 is a group",
+        flink: "replaces all matches, and takes `new` literally",
         instead: "regexp_replace(text, pattern, new, 'g')",
         word: "regexp_replace",
         applies: |expr, _| arguments(expr, "regexp_replace").len() == 3,
@@ -215,6 +215,14 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
         instead: "CASE WHEN a IS NOT NULL AND b IS NOT NULL THEN array_concat(a, b) END",
         word: "array_concat",
         applies: |expr, schema| may_be_null(arguments(expr, "array_concat"), schema),
+    },
+    FlinkDifference {
+        call: "(a, b) OVERLAPS (c, d)",
+        here: "is false for periods that only touch",
+        flink: "is true",
+        instead: "a <= d AND c <= b",
+        word: "OVERLAPS",
+        applies: |expr, _| !arguments(expr, "periods_overlap").is_empty(),
     },
     FlinkDifference {
         call: "last_value(x) OVER (…)",

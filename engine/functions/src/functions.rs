@@ -24,6 +24,8 @@ pub use crate::guard::checked_call::CheckedCall;
 #[doc(hidden)]
 pub use crate::guard::value_limit::{VALUE_BYTES_MAX, longest_value};
 #[doc(hidden)]
+pub use crate::json::clauses::json_options;
+#[doc(hidden)]
 pub use crate::json::construct::EMBEDDED as EMBEDDED_JSON;
 #[doc(hidden)]
 pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, is_number_cast, number_cast};
@@ -36,6 +38,10 @@ pub use crate::placeholder::{fails_only_on_constants, placeholder};
 pub use crate::registry::{FunctionDoc, list, register};
 #[doc(hidden)]
 pub use crate::registry::{REWRITTEN, builtin, date_part, pattern_says_zone};
+#[doc(hidden)]
+pub use crate::text::charsets::is_charset;
+#[doc(hidden)]
+pub use crate::text::matcher::needs_backtracking;
 #[doc(hidden)]
 pub use crate::text::regex::SIMILAR_TO;
 pub use crate::time::interval_text::with_interval_texts;

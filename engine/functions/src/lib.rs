@@ -16,6 +16,7 @@ mod json;
 mod number;
 mod placeholder;
 mod registry;
+mod rows;
 mod text;
 
 use tiderace_base::{error, time, types};

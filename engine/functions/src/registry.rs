@@ -44,6 +44,19 @@ fn own() -> impl Iterator<Item = &'static Function> {
         datetime::round::FUNCTIONS,
         text::url::FUNCTIONS,
         datetime::zone::FUNCTIONS,
+        text::charsets::FUNCTIONS,
+        text::encodings::FUNCTIONS,
+        text::flink::FUNCTIONS,
+        text::java_regex::FUNCTIONS,
+        text::printf::FUNCTIONS,
+        text::search::FUNCTIONS,
+        collection::bitmap::FUNCTIONS,
+        collection::flink::FUNCTIONS,
+        collection::map::FUNCTIONS,
+        json::clauses::FUNCTIONS,
+        json::text::FUNCTIONS,
+        datetime::convert_tz::FUNCTIONS,
+        datetime::overlaps::FUNCTIONS,
     ]
     .into_iter()
     .flatten()
@@ -86,9 +99,14 @@ pub const REWRITTEN: &[(&str, &str, &str)] = &[
     ("mod", "mod(a, b)", "The remainder of a / b, with the sign of a: a % b."),
     (
         "locate",
-        "locate(part, text)",
-        "The position (from 1) of the first occurrence of `part` in `text`; 0 if not found. The same as strpos(text, part).",
+        "locate(part, text [, start])",
+        "The position (from 1) of the first occurrence of `part` in `text`, searching from `start`; 0 if not found.",
     ),
+    ("e", "e()", "Euler's number."),
+    ("elt", "elt(n, value, …)", "The nth of the values, from 1; NULL if there is none."),
+    ("rand_integer", "rand_integer(bound)", "A random INT from 0 to bound - 1."),
+    ("grouping_id", "grouping_id(key, …)", "The same as grouping(key, …): a bit for each key that the row's grouping set lacks."),
+    ("object_of", "object_of('class', 'field', value, …)", "A ROW with these fields."),
     ("map_of", "MAP[key, value, …]", "A MAP of these keys and values; also map_of(key, value, …)."),
     (
         "timestampadd",
@@ -140,6 +158,7 @@ pub fn builtin(name: &str) -> Result<ScalarUDF> {
 pub fn pattern_says_zone(text: &str) -> bool {
     datetime::pattern::Pattern::either(text)
         .or_else(|_| datetime::pattern::Pattern::postgres(text))
+        .or_else(|_| datetime::pattern::Pattern::java(text))
         .is_ok_and(|pattern| pattern.has_zone())
 }
 
@@ -181,7 +200,7 @@ pub fn list() -> Vec<FunctionDoc> {
     for (name, signature, doc) in REWRITTEN {
         found.insert((*name).to_owned(), entry(name, &[], "other", signature, doc));
     }
-    for function in own() {
+    for function in own().filter(|function| function.family != call::INTERNAL) {
         found.insert(
             function.name.to_owned(),
             entry(function.name, function.aliases, function.family, function.signature, function.doc),

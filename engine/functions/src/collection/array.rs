@@ -73,7 +73,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 ];
 
 /// Coerces a list's elements, and the values compared with them, to a common type.
-fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
+pub(super) fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     let (list, elements) = types.split_first()?;
     let item = match list {
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => item,

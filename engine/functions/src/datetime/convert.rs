@@ -8,14 +8,15 @@ use arrow::array::{
     TimestampMicrosecondArray,
 };
 use arrow::compute::kernels::cast_utils::string_to_datetime;
-use arrow::datatypes::{DataType, Float64Type, Int64Type, TimestampMicrosecondType};
+use arrow::compute::{CastOptions, cast, cast_with_options};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType};
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
 use super::cast::with_seconds;
-use super::pattern::{DAY_US, HOUR_US, MINUTE_US, Pattern, SECOND_US, civil, day_of_year, iso_week, weekday};
+use super::pattern::{DAY_US, HOUR_US, Leniency, MINUTE_US, Pattern, SECOND_US, civil, day_of_year, iso_week, weekday};
 use super::zone::{Zones, out_of_range, zone_named};
-use crate::call::{Call, Function, Text, as_time, error, error_with_hint, is_integer, is_text};
+use crate::call::{Call, Function, INTERNAL, Text, as_time, error, error_with_hint, is_integer, is_text};
 use crate::error::Code;
 use crate::text::substrings::Substrings;
 use crate::time::Zone;
@@ -31,12 +32,15 @@ macro_rules! part {
             doc: $doc,
             volatility: Volatility::Immutable,
             types: |types| match types {
+                [DataType::Time64(_)] if matches!($name, "hour" | "minute" | "second") => {
+                    Some((vec![DataType::Time64(TimeUnit::Microsecond)], DataType::Int64))
+                }
                 [time] => Some((vec![as_time(time)?], DataType::Int64)),
                 _ => None,
             },
             eval: |call| {
-                let times = call.column(0)?;
-                let times: &TimestampMicrosecondArray = times.as_primitive();
+                let times = cast(&call.column(0)?, &DataType::Int64)?;
+                let times: &Int64Array = times.as_primitive();
                 Ok(Arc::new(times.unary::<_, Int64Type>($part)))
             },
         }
@@ -142,6 +146,9 @@ pub(crate) const FUNCTIONS: &[Function] = &[
             [number, precision] if is_integer(number) && is_integer(precision) => {
                 Some((vec![DataType::Int64; 2], timestamp_ltz()))
             }
+            [number, precision @ ..] if number.is_numeric() && precision.len() < 2 && precision.iter().all(is_integer) => {
+                Some(([number.clone(), DataType::Int64][..types.len()].to_vec(), timestamp_ltz()))
+            }
             _ => text_pattern_and_zone(types, timestamp_ltz()),
         },
         eval: to_timestamp_ltz,
@@ -179,7 +186,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
             [time @ (DataType::Timestamp(..) | DataType::Date32)] => Some((vec![as_time(time)?], DataType::Int64)),
             _ => text_pattern_and_zone(types, DataType::Int64),
         },
-        eval: unix_timestamp,
+        eval: |call| unix_timestamp(call, false),
     },
     Function {
         name: "from_unixtime",
@@ -213,6 +220,26 @@ pub(crate) const FUNCTIONS: &[Function] = &[
             _ => None,
         },
         eval: timestampdiff,
+    },
+    Function {
+        name: "flink_date_format",
+        aliases: &[],
+        family: INTERNAL,
+        signature: "flink_date_format(time, pattern)",
+        doc: "Weeks begin on Sunday.",
+        volatility: Volatility::Immutable,
+        types: time_and_pattern,
+        eval: |call| format(call, |text| Pattern::java(text).map(Pattern::with_us_weeks)),
+    },
+    Function {
+        name: "try_unix_timestamp",
+        aliases: &[],
+        family: "time",
+        signature: "try_unix_timestamp(text [, pattern [, zone]])",
+        doc: "Like unix_timestamp, but ignores text after the pattern, and returns NULL if the string does not match.",
+        volatility: Volatility::Immutable,
+        types: |types| text_pattern_and_zone(types, DataType::Int64),
+        eval: |call| unix_timestamp(call, true),
     },
 ];
 
@@ -334,8 +361,8 @@ pub(crate) fn read_time_in(text: &str, pattern: Option<&Pattern>, zone: Zone) ->
     if says_zone { Some(read) } else { zone.last_instant_us(read) }
 }
 
-/// Parses each string, passing NULLs through. An invalid string is an error, or `None` with `lenient`.
-fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(Option<i64>)) -> Result<()> {
+/// Parses each string, passing NULLs through. An invalid string is an error, or `None` with `is_try`.
+fn read_times(call: &Call<'_>, is_try: bool, leniency: Leniency, what: &str, mut push: impl FnMut(Option<i64>)) -> Result<()> {
     let text = call.text(0)?;
     let pattern_text = if call.arity() >= 2 { Some(call.text(1)?) } else { None };
     let zone_text = if call.arity() == 3 { Some(call.text(2)?) } else { None };
@@ -368,9 +395,14 @@ fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(O
             push(None);
             continue;
         };
-        match read_time_in(text, pattern, zone) {
+        let read_leniently = || {
+            let pattern = pattern.filter(|_| leniency != Leniency::Exact)?;
+            let read = pattern.read_with(text.trim(), leniency)?;
+            if pattern.has_zone() { Some(read) } else { zone.last_instant_us(read) }
+        };
+        match read_time_in(text, pattern, zone).or_else(read_leniently) {
             Some(time_us) => push(Some(time_us)),
-            None if lenient => push(None),
+            None if is_try => push(None),
             None => {
                 let shown: String = text.chars().take(80).collect();
                 let hint = format!("use try_{what} to get NULL instead");
@@ -410,20 +442,26 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
         return Ok(values);
     }
     let mut out = TimestampMicrosecondArray::builder(call.rows);
-    read_times(call, lenient, "to_timestamp", |time| out.append_option(time))?;
+    read_times(call, lenient, Leniency::Exact, "to_timestamp", |time| out.append_option(time))?;
     Ok(times(out.finish(), call.return_type))
 }
 
 fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = TimestampMicrosecondArray::builder(call.rows);
-    let Ok(number) = call.integer(0) else {
-        read_times(call, false, "to_timestamp_ltz", |time| out.append_option(time))?;
+    if is_text(&call.data_type(0)) {
+        read_times(call, false, Leniency::Offsets, "to_timestamp_ltz", |time| out.append_option(time))?;
         return Ok(times(out.finish(), call.return_type));
-    };
+    }
+    // As in Flink, a float keeps its fraction down to milliseconds, and a DECIMAL loses it.
+    let given = call.column(0)?;
+    let floats = given.data_type().is_floating().then(|| cast(&given, &DataType::Float64)).transpose()?;
+    let whole = cast_with_options(&given, &DataType::Int64, &CastOptions { safe: false, ..CastOptions::default() })?;
+    let number = crate::call::Integer::Column(whole.as_primitive());
     let precision = if call.arity() == 2 { call.integer(1)? } else { crate::call::Integer::Constant(Some(3)) };
     // Many tables compute event time this way, so it gets a single branchless pass.
     if let (crate::call::Integer::Column(numbers), crate::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
         (number, precision)
+        && floats.is_none()
     {
         let (unit_us, mut overflows) = (10_i64.pow(6 - digits as u32), false);
         let micros = numbers.values().iter().map(|number| {
@@ -456,7 +494,8 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         let micros = number
             .checked_mul(unit_us)
             .ok_or_else(|| error(Code::Overflow, format!("to_timestamp_ltz: {number} is out of range for TIMESTAMP_LTZ")))?;
-        out.append_value(micros);
+        let float = floats.as_ref().filter(|_| precision == 0).map(|floats| floats.as_primitive::<Float64Type>().value(row));
+        out.append_value(float.map_or(micros, |seconds| ((seconds * 1e3) as i64).saturating_mul(1_000)));
     }
     Ok(times(out.finish(), call.return_type))
 }
@@ -464,7 +503,7 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
 fn to_date(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
     let mut out = Date32Builder::with_capacity(call.rows);
     let mut is_out_of_range = false;
-    read_times(call, lenient, "to_date", |time| match time.map(|time| i32::try_from(days(time))) {
+    read_times(call, lenient, Leniency::Exact, "to_date", |time| match time.map(|time| i32::try_from(days(time))) {
         Some(Ok(days)) => out.append_value(days),
         Some(Err(_)) => {
             is_out_of_range = true;
@@ -478,14 +517,15 @@ fn to_date(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-fn unix_timestamp(call: &Call<'_>) -> Result<ArrayRef> {
+fn unix_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
     if call.text(0).is_err() {
         let values = call.column(0)?;
         let values: &TimestampMicrosecondArray = values.as_primitive();
         return Ok(Arc::new(values.unary::<_, Int64Type>(|time| time.div_euclid(SECOND_US))));
     }
     let mut out = Int64Builder::with_capacity(call.rows);
-    read_times(call, false, "unix_timestamp", |time| out.append_option(time.map(|time| time.div_euclid(SECOND_US))))?;
+    let leniency = if lenient { Leniency::Prefix } else { Leniency::Offsets };
+    read_times(call, lenient, leniency, "unix_timestamp", |time| out.append_option(time.map(|time| time.div_euclid(SECOND_US))))?;
     Ok(Arc::new(out.finish()))
 }
 

@@ -48,7 +48,15 @@ enum Item {
     IsoWeek(usize),
     /// The year that the ISO week belongs to.
     IsoYear(usize),
+    /// The week in the US calendar: weeks begin on Sunday, and the first one contains January 1.
+    UsWeek(usize),
+    /// The year that the US week belongs to.
+    UsWeekYear(usize),
     Hour(usize),
+    /// 1 to 24.
+    HourFromOne(usize),
+    /// 0 to 11.
+    HourOfHalfDay(usize),
     Hour12(usize),
     Minute(usize),
     Second(usize),
@@ -62,7 +70,7 @@ impl Item {
     /// The item's resolution: times within one granule format identically.
     fn granule_us(&self) -> i64 {
         match self {
-            Self::Hour(_) | Self::Hour12(_) | Self::Meridiem(_) => HOUR_US,
+            Self::Hour(_) | Self::HourFromOne(_) | Self::HourOfHalfDay(_) | Self::Hour12(_) | Self::Meridiem(_) => HOUR_US,
             Self::Minute(_) => MINUTE_US,
             Self::Second(_) => SECOND_US,
             Self::Fraction(digits) => 10i64.pow(6 - (*digits).min(6) as u32),
@@ -79,12 +87,24 @@ impl Item {
                 | Self::Day(_)
                 | Self::DayOfYear(_)
                 | Self::Hour(_)
+                | Self::HourFromOne(_)
+                | Self::HourOfHalfDay(_)
                 | Self::Hour12(_)
                 | Self::Minute(_)
                 | Self::Second(_)
                 | Self::Fraction(_)
         )
     }
+}
+
+/// What a text may have besides what its pattern writes.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Leniency {
+    Exact,
+    /// Any UTC offset where the pattern has a zone.
+    Offsets,
+    /// Offsets, and anything after the time.
+    Prefix,
 }
 
 /// A parsed pattern.
@@ -137,6 +157,12 @@ pub(crate) fn iso_week(days: i64) -> (i64, i64) {
     (year, (thursday - days_from_civil(year, 1, 1)) / 7 + 1)
 }
 
+/// The year that a day's US week belongs to, and the week.
+fn us_week(days: i64) -> (i64, i64) {
+    let saturday = days - weekday(days) + 6;
+    (civil(saturday).0, (day_of_year(saturday) + 6) / 7)
+}
+
 fn is_leap(year: i64) -> bool {
     (year % 4 == 0 && year % 100 != 0) || year % 400 == 0
 }
@@ -165,7 +191,12 @@ impl Pattern {
         let is_postgres =
             ["HH24", "HH12", "YYYY", "MI", "DD", "Mon", "Day", "MON", "MONTH", "Month"].iter().any(|word| text.contains(word));
         // In a mixed pattern such as `YYYY-MM-dd HH:mm`, `mm` must not be read as the month.
-        if is_postgres { Self::postgres_with(text, false) } else { Self::java(text) }
+        let pattern = if is_postgres { Self::postgres_with(text, false) } else { Self::java(text) }?;
+        if pattern.has_week_year() {
+            let message = format!("'Y' in the time pattern '{text}' is the year of the week, which cannot be parsed");
+            return Err(error_with_hint(Code::InvalidArgument, message, "write yyyy or yy"));
+        }
+        Ok(pattern)
     }
 
     /// Parses a pattern of Java's `DateTimeFormatter`.
@@ -187,6 +218,9 @@ impl Pattern {
             items.push(match (letter, count) {
                 ('y' | 'u', 2) => Item::ShortYear,
                 ('y' | 'u', width) => Item::Year(width),
+                ('Y', width) => Item::UsWeekYear(width),
+                ('k', 1 | 2) => Item::HourFromOne(count),
+                ('K', 1 | 2) => Item::HourOfHalfDay(count),
                 ('Q' | 'q', 1) => Item::Quarter,
                 ('M' | 'L', 1 | 2) => Item::Month(count),
                 ('M' | 'L', 3 | 4) => {
@@ -223,7 +257,24 @@ impl Pattern {
                 (other, count) => Item::Literal(other.to_string().repeat(count)),
             });
         }
-        Ok(Self::new(items))
+        let pattern = Self::new(items);
+        Ok(if pattern.has_week_year() { pattern.with_us_weeks() } else { pattern })
+    }
+
+    fn has_week_year(&self) -> bool {
+        self.items.iter().any(|item| matches!(item, Item::UsWeekYear(_)))
+    }
+
+    /// Counts weeks and their days as Java does in the US locale.
+    pub(crate) fn with_us_weeks(mut self) -> Self {
+        for item in &mut self.items {
+            match item {
+                Item::IsoWeek(width) => *item = Item::UsWeek(*width),
+                Item::Weekday { first_is_sunday } => *first_is_sunday = true,
+                _ => {}
+            }
+        }
+        self
     }
 
     /// Parses a pattern of PostgreSQL's `to_char`.
@@ -357,6 +408,11 @@ impl Pattern {
                 Item::WeekdayName { short, case, padded } => name(out, WEEKDAYS[weekday(days) as usize], *short, *case, *padded),
                 Item::IsoWeek(width) => number(out, iso_week(days).1, *width),
                 Item::IsoYear(width) => number(out, iso_week(days).0, *width),
+                Item::UsWeek(width) => number(out, us_week(days).1, *width),
+                Item::UsWeekYear(2) => number(out, us_week(days).0.rem_euclid(100), 2),
+                Item::UsWeekYear(width) => number(out, us_week(days).0, *width),
+                Item::HourFromOne(width) => number(out, (hour + 23) % 24 + 1, *width),
+                Item::HourOfHalfDay(width) => number(out, hour % 12, *width),
                 Item::Hour(width) => number(out, hour, *width),
                 Item::Hour12(width) => number(out, (hour + 11) % 12 + 1, *width),
                 Item::Minute(width) => number(out, of_day / MINUTE_US % 60, *width),
@@ -380,7 +436,12 @@ impl Pattern {
 
     /// Parses a time into µs since 1970. `None` if the text doesn't match the pattern or is not a valid time.
     pub(crate) fn read(&self, text: &str) -> Option<i64> {
-        let mut rest = text;
+        self.read_with(text, Leniency::Exact)
+    }
+
+    /// As [`Self::read`]. A time with an offset is converted to UTC.
+    pub(crate) fn read_with(&self, text: &str, leniency: Leniency) -> Option<i64> {
+        let (mut rest, mut offset_us) = (text, 0);
         let (mut year, mut month, mut day) = (1970, 1, 1);
         let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);
         let mut is_afternoon = None;
@@ -394,7 +455,10 @@ impl Pattern {
                 Item::Month(width) => month = digits(&mut rest, is_run, *width, 2)?,
                 Item::Day(width) => day = digits(&mut rest, is_run, *width, 2)?,
                 Item::DayOfYear(width) => ordinal = Some(digits(&mut rest, is_run, *width, 3)?),
-                Item::Hour(width) => hour = digits(&mut rest, is_run, *width, 2)?,
+                Item::HourFromOne(width) => {
+                    hour = digits(&mut rest, is_run, *width, 2).filter(|hour| (1..=24).contains(hour))? % 24
+                }
+                Item::Hour(width) | Item::HourOfHalfDay(width) => hour = digits(&mut rest, is_run, *width, 2)?,
                 Item::Hour12(width) => {
                     hour = digits(&mut rest, is_run, *width, 2)?;
                     is_afternoon = is_afternoon.or(Some(false));
@@ -436,14 +500,22 @@ impl Pattern {
                         rest = rest.trim_start_matches(' ');
                     }
                 }
+                Item::Zone(_) if leniency != Leniency::Exact && rest.starts_with(['+', '-']) => offset_us = offset(&mut rest)?,
                 Item::Zone(zone) => rest = rest.strip_prefix(zone).or_else(|| rest.strip_prefix('Z'))?,
-                Item::Quarter | Item::Weekday { .. } | Item::IsoWeek(_) | Item::IsoYear(_) => return None,
+                Item::Quarter
+                | Item::Weekday { .. }
+                | Item::IsoWeek(_)
+                | Item::IsoYear(_)
+                | Item::UsWeek(_)
+                | Item::UsWeekYear(_) => return None,
             }
         }
         if is_afternoon == Some(true) {
             hour += 12;
         }
-        let fits = rest.is_empty() && (1..=12).contains(&month) && (1..=month_length(year, month)).contains(&day);
+        let fits = (rest.is_empty() || leniency == Leniency::Prefix)
+            && (1..=12).contains(&month)
+            && (1..=month_length(year, month)).contains(&day);
         if !fits || hour > 23 || minute > 59 || second > 59 {
             return None;
         }
@@ -453,8 +525,18 @@ impl Pattern {
             None => days_from_civil(year, month, day),
         };
         let of_day = hour * HOUR_US + minute * MINUTE_US + second * SECOND_US + micros;
-        days.checked_mul(DAY_US)?.checked_add(of_day)
+        days.checked_mul(DAY_US)?.checked_add(of_day - offset_us)
     }
+}
+
+/// Consumes `+02`, `+0200` or `+02:00`, and returns it in µs.
+fn offset(rest: &mut &str) -> Option<i64> {
+    let sign = if rest.starts_with('-') { -1 } else { 1 };
+    *rest = &rest[1..];
+    let hours = digits(rest, true, 2, 2)?;
+    let mut after = rest.strip_prefix(':').unwrap_or(rest);
+    let minutes = digits(&mut after, true, 2, 2).inspect(|_| *rest = after).unwrap_or(0);
+    (hours <= 18 && minutes < 60).then_some(sign * (hours * HOUR_US + minutes * MINUTE_US))
 }
 
 /// Whether `mm` and seconds come next, with at most punctuation between them.

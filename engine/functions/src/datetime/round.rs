@@ -31,7 +31,10 @@ fn unit_time_and_zone(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     if !is_text(unit) {
         return None;
     }
-    let time = as_time(time)?;
+    let time = match time {
+        DataType::Time64(_) | DataType::Time32(_) => DataType::Time64(TimeUnit::Microsecond),
+        _ => as_time(time)?,
+    };
     let args = [Some(DataType::Utf8View), Some(time.clone()), zone].into_iter().flatten().collect();
     Some((args, time))
 }
@@ -47,7 +50,7 @@ macro_rules! round {
             volatility: Volatility::Immutable,
             types: |types| match types {
                 [unit, DataType::Date32] if is_text(unit) => Some((vec![DataType::Utf8View, DataType::Date32], DataType::Date32)),
-                [_, DataType::Timestamp(..) | DataType::Null, ..] => unit_time_and_zone(types),
+                [_, DataType::Timestamp(..) | DataType::Time64(_) | DataType::Null, ..] => unit_time_and_zone(types),
                 _ => None,
             },
             eval: |call| round(call, $name, SUNDAY, $up),
@@ -73,13 +76,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
              'decade', 'century' or 'millennium'. A TIMESTAMP_LTZ is truncated in `zone` (default: the session time \
              zone).",
         volatility: Volatility::Immutable,
-        types: |types| match types {
-            [unit, DataType::Time64(_) | DataType::Time32(_)] if is_text(unit) => {
-                let time = DataType::Time64(TimeUnit::Microsecond);
-                Some((vec![DataType::Utf8View, time.clone()], time))
-            }
-            _ => unit_time_and_zone(types),
-        },
+        types: unit_time_and_zone,
         eval: |call| round(call, "date_trunc", MONDAY, false),
     },
 ];
@@ -199,8 +196,9 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
         if !step.is_of_time() {
             return Err(error(Code::InvalidArgument, format!("{function}: unit {unit} is not supported for TIME")));
         }
-        let cut =
-            times.try_unary::<_, Time64MicrosecondType, DataFusionError>(|time| step.round(time, up).ok_or_else(out_of_range))?;
+        let cut = times.try_unary::<_, Time64MicrosecondType, DataFusionError>(|time| {
+            step.round(time, up).map(|rounded| if up { rounded % DAY_US } else { rounded }).ok_or_else(out_of_range)
+        })?;
         return Ok(Arc::new(cut));
     }
     let times = times.as_primitive::<TimestampMicrosecondType>();

@@ -58,6 +58,16 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         types: |types| types.iter().all(is_writable).then(|| (types.iter().map(plain).collect(), DataType::Utf8View)),
         eval: |call| array(call, false),
     },
+    Function {
+        name: "json_string",
+        aliases: &[],
+        family: "json",
+        signature: "json_string(value)",
+        doc: "A value as JSON, with times in ISO 8601; NULL for NULL.",
+        volatility: Volatility::Immutable,
+        types: |types| matches!(types, [one] if is_writable(one)).then(|| (vec![plain(&types[0])], DataType::Utf8View)),
+        eval: string,
+    },
 ];
 
 /// The type that a value is coerced to before it is written.
@@ -99,11 +109,11 @@ impl Value {
     }
 
     /// Appends a row's value. Returns false, appending nothing, if it is NULL.
-    fn write(&self, row: usize, out: &mut String) -> bool {
+    fn write(&self, row: usize, standard: TimestampStandard, out: &mut String) -> bool {
         match self {
             Self::Cells(cells) if cells.is_null(row) => false,
             Self::Cells(cells) => {
-                cells.write_json(row, TimestampStandard::Sql, false, out);
+                cells.write_json(row, standard, false, out);
                 true
             }
             Self::Embedded(texts) => {
@@ -117,6 +127,11 @@ impl Value {
             }
         }
     }
+}
+
+fn string(call: &Call<'_>) -> Result<ArrayRef> {
+    let value = Value::new(call, 0)?;
+    call.map_to_text(&mut |row, out| Ok(value.write(row.index, TimestampStandard::Iso8601, out)))
 }
 
 fn object(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
@@ -136,7 +151,7 @@ fn object(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
             }
             write_json_string(key, &mut text);
             text.push(':');
-            if !value.write(row, &mut text) {
+            if !value.write(row, TimestampStandard::Sql, &mut text) {
                 if leaves_null_out {
                     text.truncate(start);
                 } else {
@@ -162,7 +177,7 @@ fn array(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
             if start > 1 {
                 text.push(',');
             }
-            if !value.write(row, &mut text) {
+            if !value.write(row, TimestampStandard::Sql, &mut text) {
                 if leaves_null_out {
                     text.truncate(start);
                 } else {

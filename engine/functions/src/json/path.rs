@@ -1,71 +1,153 @@
-//! The paths of `JSON_VALUE` and related functions: `$.a.b[0]`, `$['a b']`, optionally prefixed by `lax` or `strict`.
+//! The paths of `JSON_VALUE` and related functions: `$.a.b[0]`, `$['a b']`, `$.a[*].b`, `$..b`, `$[0:2]`, `$[0,-1]`, optionally
+//! prefixed by `lax` or `strict`. As in Flink, a path that can match several values gives an array of them.
 
-use serde_json::Value;
+use std::borrow::Cow;
 
 use datafusion::common::Result;
+use serde_json::Value;
 
-use crate::call::error_with_hint;
+use crate::call::{Call, error_with_hint};
 use crate::error::Code;
+use crate::rows::ELEMENT_BYTES;
 
-/// One step.
+/// One step. Negative indexes count from the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Field(String),
-    Index(usize),
+    Index(i64),
+    Indexes(Vec<i64>),
+    /// Excludes its end.
+    Slice(i64, i64),
+    Children,
+    /// A value and everything in it.
+    Descendants,
 }
 
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Path(Vec<Step>);
+pub(crate) struct Path {
+    steps: Vec<Step>,
+    pub is_lax: bool,
+}
 
 impl Path {
-    /// Parses a path. Wildcards and filters are refused.
+    /// Parses a path. Filters and functions are refused.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        Self::steps(text).map(Self).ok_or_else(|| {
+        let is_mode = |word: &str| word.eq_ignore_ascii_case("lax") || word.eq_ignore_ascii_case("strict");
+        let (mode, path) = text.trim().split_once(' ').filter(|(mode, _)| is_mode(mode)).unwrap_or(("", text));
+        steps(path.trim()).map(|steps| Self { steps, is_lax: mode.eq_ignore_ascii_case("lax") }).ok_or_else(|| {
             error_with_hint(
                 Code::InvalidArgument,
                 format!("invalid or unsupported JSON path '{text}'"),
-                "use $.field, $.field.field, $.field[0] or $['field']",
+                "use $.field, $.field.field, $.field[0], $.field[*] or $['field']",
             )
         })
     }
 
-    fn steps(text: &str) -> Option<Vec<Step>> {
-        let text = text.trim();
-        let text = text.strip_prefix("lax ").or_else(|| text.strip_prefix("strict ")).unwrap_or(text).trim_start();
-        let mut rest = text.strip_prefix('$')?;
-        let mut steps = Vec::new();
-        while !rest.is_empty() {
-            if let Some(more) = rest.strip_prefix('.') {
-                let end = more.find(['.', '[']).unwrap_or(more.len());
-                let name = more[..end].trim_matches('"');
-                if name.is_empty() || name == "*" || name.contains(['(', '?', '@']) {
-                    return None;
-                }
-                steps.push(Step::Field(name.to_owned()));
-                rest = &more[end..];
-            } else {
-                let more = rest.strip_prefix('[')?;
-                let (inner, behind) = more.split_once(']')?;
-                let quoted = inner
-                    .strip_prefix('\'')
-                    .and_then(|i| i.strip_suffix('\''))
-                    .or_else(|| inner.strip_prefix('"').and_then(|i| i.strip_suffix('"')));
-                steps.push(match quoted {
-                    Some(name) => Step::Field(name.to_owned()),
-                    None => Step::Index(inner.trim().parse().ok()?),
-                });
-                rest = behind;
+    /// The value at this path.
+    pub(crate) fn follow<'v>(&self, call: &Call<'_>, root: &'v Value) -> Result<Option<Cow<'v, Value>>> {
+        let single = self.steps.iter().take_while(|step| matches!(step, Step::Field(_) | Step::Index(_))).count();
+        let (head, tail) = self.steps.split_at(single);
+        let start = head.iter().try_fold(root, |value, step| step.one(value));
+        let Some(first) = tail.first() else { return Ok(start.map(Cow::Borrowed)) };
+        let start = start.filter(|value| value.is_array() || matches!(first, Step::Children | Step::Descendants));
+        if start.is_none() && !self.is_lax {
+            return Ok(None);
+        }
+        let mut matches = Vec::from_iter(start);
+        for step in tail {
+            for value in std::mem::take(&mut matches) {
+                step.all(value, &mut matches);
+                call.check_size(matches.len() * ELEMENT_BYTES)?;
             }
         }
-        Some(steps)
+        // Matches may repeat or contain each other.
+        let mut bytes = 0;
+        for value in &matches {
+            bytes += size(value);
+            call.check_size(bytes)?;
+        }
+        call.count_result(bytes)?;
+        Ok(Some(Cow::Owned(matches.into_iter().cloned().collect())))
+    }
+}
+
+fn steps(text: &str) -> Option<Vec<Step>> {
+    let mut rest = text.strip_prefix('$')?;
+    let mut steps = Vec::new();
+    while !rest.is_empty() {
+        if rest.starts_with("..") {
+            steps.push(Step::Descendants);
+            rest = &rest[1..];
+        }
+        if let Some(more) = rest.strip_prefix('[').or_else(|| rest.strip_prefix(".[")) {
+            let (inner, after) = more.split_once(']')?;
+            steps.push(in_brackets(inner)?);
+            rest = after;
+        } else {
+            let more = rest.strip_prefix('.')?;
+            let (written, after) = more.split_at(more.find(['.', '[']).unwrap_or(more.len()));
+            let name = written.trim_matches('"');
+            if name.is_empty() || name.contains(['(', '?', '@']) {
+                return None;
+            }
+            steps.push(if written == "*" { Step::Children } else { Step::Field(name.to_owned()) });
+            rest = after;
+        }
+    }
+    Some(steps)
+}
+
+fn in_brackets(text: &str) -> Option<Step> {
+    if let Some(name) = ['\'', '"'].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote)) {
+        return Some(Step::Field(name.to_owned()));
+    }
+    let number = |text: &str| text.trim().parse().ok();
+    let bound = |text: &str, default| if text.trim().is_empty() { Some(default) } else { number(text) };
+    Some(match text.split_once(':') {
+        Some((from, to)) => Step::Slice(bound(from, 0)?, bound(to, i64::MAX)?),
+        None if text.trim() == "*" => Step::Children,
+        None if text.contains(',') => Step::Indexes(text.split(',').map(number).collect::<Option<_>>()?),
+        None => Step::Index(number(text)?),
+    })
+}
+
+impl Step {
+    fn one<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+        match self {
+            Self::Field(name) => value.get(name),
+            Self::Index(index) => value.get(position(*index, value.as_array()?)?),
+            _ => None,
+        }
     }
 
-    /// The value at this path.
-    pub(crate) fn follow<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        self.0.iter().try_fold(value, |value, step| match step {
-            Step::Field(name) => value.get(name),
-            Step::Index(index) => value.get(index),
-        })
+    fn all<'v>(&self, value: &'v Value, out: &mut Vec<&'v Value>) {
+        match self {
+            Self::Field(_) | Self::Index(_) => out.extend(self.one(value)),
+            Self::Indexes(indexes) => out.extend(indexes.iter().filter_map(|index| Self::Index(*index).one(value))),
+            Self::Slice(from, to) => {
+                let Value::Array(array) = value else { return };
+                out.extend(array.iter().take(position(*to, array).unwrap_or(0)).skip(position(*from, array).unwrap_or(0)));
+            }
+            Self::Children => out.extend(children(value)),
+            Self::Descendants => {
+                out.push(value);
+                children(value).for_each(|child| self.all(child, out));
+            }
+        }
     }
+}
+
+fn position(index: i64, array: &[Value]) -> Option<usize> {
+    usize::try_from(if index < 0 { index + array.len() as i64 } else { index }).ok()
+}
+
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(serde_json::Map::values))
+}
+
+/// About the length of a value as text.
+fn size(value: &Value) -> usize {
+    let keys = value.as_object().map_or(0, |object| object.keys().map(String::len).sum());
+    ELEMENT_BYTES + keys + value.as_str().map_or(0, str::len) + children(value).map(size).sum::<usize>()
 }

@@ -10,8 +10,10 @@ use datafusion::logical_expr::Volatility;
 use serde_json::Value;
 
 use super::path::Path;
+use super::text::has_duplicate_keys;
 use crate::call::{Call, Function, error_with_hint, is_text};
 use crate::error::Code;
+use crate::rows::{BOOLEAN, TEXT, takes};
 
 /// Functions of datafusion-functions-json: name, signature, meaning.
 pub(crate) const FOREIGN: &[(&str, &str, &str)] = &[
@@ -35,19 +37,12 @@ fn json_and_path(types: &[DataType], result: DataType) -> Option<(Vec<DataType>,
     }
 }
 
-fn one_text(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
-    match types {
-        [json] if is_text(json) => Some((vec![DataType::Utf8View], DataType::Utf8View)),
-        _ => None,
-    }
-}
-
 pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "json_value",
         aliases: &[],
         family: "json",
-        signature: "json_value(json, path)",
+        signature: "json_value(json, path [RETURNING type] [… ON EMPTY] [… ON ERROR])",
         doc: "The string, number or boolean at a path such as '$.a.b[0]', as text; NULL if it is missing, an array or an \
              object, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
@@ -58,7 +53,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         name: "json_query",
         aliases: &[],
         family: "json",
-        signature: "json_query(json, path)",
+        signature: "json_query(json, path [WITH WRAPPER] [… ON EMPTY] [… ON ERROR])",
         doc: "The array or object at a path, as JSON; NULL for any other value, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Utf8View),
@@ -68,7 +63,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         name: "json_exists",
         aliases: &[],
         family: "json",
-        signature: "json_exists(json, path)",
+        signature: "json_exists(json, path [… ON ERROR])",
         doc: "Whether a path exists; false if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Boolean),
@@ -78,47 +73,48 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         name: "parse_json",
         aliases: &[],
         family: "json",
-        signature: "parse_json(text)",
+        signature: "parse_json(text [, allow_duplicate_keys])",
         doc: "Parses a string as JSON and returns it in compact form. Invalid JSON is an error.",
         volatility: Volatility::Immutable,
-        types: one_text,
+        types: |types| takes(types, &[TEXT, BOOLEAN], 1, TEXT),
         eval: |call| parse_json(call, false),
     },
     Function {
         name: "try_parse_json",
         aliases: &[],
         family: "json",
-        signature: "try_parse_json(text)",
+        signature: "try_parse_json(text [, allow_duplicate_keys])",
         doc: "Like parse_json, but returns NULL for invalid JSON.",
         volatility: Volatility::Immutable,
-        types: one_text,
+        types: |types| takes(types, &[TEXT, BOOLEAN], 1, TEXT),
         eval: |call| parse_json(call, true),
     },
 ];
 
-/// Calls `each` with the value at each row's path: `None` for a NULL row, `Some(None)` if the path matches nothing.
-fn follow(call: &Call<'_>, mut each: impl FnMut(Option<Option<&Value>>) -> Result<()>) -> Result<()> {
+/// Calls `each` with each row's index, its path and the value there; with `None` if the JSON or the path is NULL.
+pub(super) fn follow(call: &Call<'_>, each: &mut dyn FnMut(usize, Option<(&Path, Option<&Value>)>) -> Result<()>) -> Result<()> {
     let (json, path_text) = (call.text(0)?, call.text(1)?);
     let mut current: Option<(&str, Path)> = None;
     for row in 0..call.rows {
         let (Some(json), Some(text)) = (json.get(row), path_text.get(row)) else {
-            each(None)?;
+            each(row, None)?;
             continue;
         };
         if current.as_ref().is_none_or(|(known, _)| *known != text) {
             current = Some((text, Path::parse(text)?));
         }
         let value = serde_json::from_str::<Value>(json).ok();
-        let found = current.as_ref().zip(value.as_ref()).and_then(|((_, path), value)| path.follow(value));
-        each(Some(found))?;
+        let Some((_, path)) = &current else { continue };
+        let found = value.as_ref().map_or(Ok(None), |value| path.follow(call, value))?;
+        each(row, Some((path, found.as_deref())))?;
     }
     Ok(())
 }
 
 fn json_value(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = StringViewBuilder::with_capacity(call.rows);
-    follow(call, |found| {
-        match found.flatten() {
+    follow(call, &mut |_, found| {
+        match found.and_then(|(_, value)| value) {
             Some(Value::String(text)) => out.try_append_value(text)?,
             Some(Value::Number(number)) => out.try_append_value(number.to_string())?,
             Some(Value::Bool(value)) => out.try_append_value(if *value { "true" } else { "false" })?,
@@ -131,8 +127,8 @@ fn json_value(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn json_query(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = StringViewBuilder::with_capacity(call.rows);
-    follow(call, |found| {
-        match found.flatten() {
+    follow(call, &mut |_, found| {
+        match found.and_then(|(_, value)| value) {
             Some(value @ (Value::Array(_) | Value::Object(_))) => out.try_append_value(value.to_string())?,
             _ => out.append_null(),
         }
@@ -143,29 +139,29 @@ fn json_query(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn json_exists(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = BooleanBuilder::with_capacity(call.rows);
-    follow(call, |found| {
-        out.append_option(found.map(|found| found.is_some()));
+    follow(call, &mut |_, found| {
+        out.append_option(found.map(|(_, value)| value.is_some()));
         Ok(())
     })?;
     Ok(Arc::new(out.finish()))
 }
 
 fn parse_json(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
-    let text = call.text(0)?;
     let mut out = StringViewBuilder::with_capacity(call.rows);
-    for row in 0..call.rows {
-        match text.get(row).map(serde_json::from_str::<Value>) {
-            None => out.append_null(),
+    call.each_row(&mut |row| {
+        let parsed = row.map(|row| match serde_json::from_str::<Value>(row.text(0)) {
+            Ok(value) if !row.boolean_or(1, true) && has_duplicate_keys(row.text(0), &value) => Err("duplicate key".to_owned()),
+            parsed => parsed.map_err(|error| error.to_string()),
+        });
+        match parsed {
             Some(Ok(value)) => out.try_append_value(value.to_string())?,
-            Some(Err(_)) if lenient => out.append_null(),
-            Some(Err(error)) => {
-                return Err(error_with_hint(
-                    Code::InvalidCast,
-                    format!("parse_json: invalid JSON: {error}"),
-                    "use try_parse_json to get NULL instead",
-                ));
+            Some(Err(reason)) if !lenient => {
+                let message = format!("parse_json: invalid JSON: {reason}");
+                return Err(error_with_hint(Code::InvalidCast, message, "use try_parse_json to get NULL instead"));
             }
+            _ => out.append_null(),
         }
-    }
+        Ok(())
+    })?;
     Ok(Arc::new(out.finish()))
 }

@@ -3,5 +3,6 @@
 pub(crate) mod cast;
 pub(crate) mod decimal;
 pub(crate) mod decimal_math;
+pub(crate) mod digits;
 pub(crate) mod format;
 pub(crate) mod sign;

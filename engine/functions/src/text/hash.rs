@@ -6,22 +6,72 @@ use arrow::array::{ArrayRef, Int64Builder};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512, digest};
+use sha2::Digest as _;
 
-use crate::call::{Call, Function, is_text};
+use super::encodings::write_hex;
+use crate::call::{Call, Function, error_with_hint, is_text};
+use crate::error::Code;
+use crate::rows::{INTEGER, TEXT, takes};
 
-pub(crate) const FUNCTIONS: &[Function] = &[Function {
-    name: "xxh3",
-    aliases: &["xxhash64"],
-    family: "hashing",
-    signature: "xxh3(text)",
-    doc: "The 64-bit XXH3 hash of a string's bytes, with seed 0, as a BIGINT.",
-    volatility: Volatility::Immutable,
-    types: |types| match types {
-        [a] if is_text(a) => Some((vec![DataType::Utf8View], DataType::Int64)),
-        _ => None,
+pub(crate) const FUNCTIONS: &[Function] = &[
+    Function {
+        name: "xxh3",
+        aliases: &["xxhash64"],
+        family: "hashing",
+        signature: "xxh3(text)",
+        doc: "The 64-bit XXH3 hash of a string's bytes, with seed 0, as a BIGINT.",
+        volatility: Volatility::Immutable,
+        types: |types| match types {
+            [a] if is_text(a) => Some((vec![DataType::Utf8View], DataType::Int64)),
+            _ => None,
+        },
+        eval: xxh3,
     },
-    eval: xxh3,
-}];
+    Function {
+        name: "sha1",
+        aliases: &[],
+        family: "hashing",
+        signature: "sha1(text)",
+        doc: "The SHA-1 hash of a string, in hexadecimal digits.",
+        volatility: Volatility::Immutable,
+        types: |types| takes(types, &[TEXT], 0, TEXT),
+        eval: sha1,
+    },
+    Function {
+        name: "sha2",
+        aliases: &[],
+        family: "hashing",
+        signature: "sha2(text, bits)",
+        doc: "The SHA-2 hash of a string with 224, 256, 384 or 512 bits, in hexadecimal digits.",
+        volatility: Volatility::Immutable,
+        types: |types| takes(types, &[TEXT, INTEGER], 0, TEXT),
+        eval: sha2,
+    },
+];
+
+fn sha1(call: &Call<'_>) -> Result<ArrayRef> {
+    call.map_to_text(&mut |row, out| {
+        write_hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, row.bytes(0)).as_ref(), out);
+        Ok(true)
+    })
+}
+
+fn sha2(call: &Call<'_>) -> Result<ArrayRef> {
+    call.map_to_text(&mut |row, out| {
+        match row.integer(1) {
+            224 => write_hex(&sha2::Sha224::digest(row.bytes(0)), out),
+            256 => write_hex(digest(&SHA256, row.bytes(0)).as_ref(), out),
+            384 => write_hex(digest(&SHA384, row.bytes(0)).as_ref(), out),
+            512 => write_hex(digest(&SHA512, row.bytes(0)).as_ref(), out),
+            bits => {
+                let message = format!("sha2: unsupported length {bits}");
+                return Err(error_with_hint(Code::InvalidArgument, message, "use 224, 256, 384 or 512"));
+            }
+        }
+        Ok(true)
+    })
+}
 
 fn xxh3(call: &Call<'_>) -> Result<ArrayRef> {
     let text = call.text(0)?;

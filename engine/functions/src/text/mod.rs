@@ -1,7 +1,14 @@
 //! String functions.
 
+pub(crate) mod charsets;
+pub(crate) mod encodings;
+pub(crate) mod flink;
 pub(crate) mod hash;
+pub(crate) mod java_regex;
+pub(crate) mod matcher;
+pub(crate) mod printf;
 pub(crate) mod regex;
+pub(crate) mod search;
 pub(crate) mod strings;
 pub(crate) mod substrings;
 pub(crate) mod url;

@@ -30,10 +30,7 @@ fn part<'u>(url: &'u str, name: &str, key: Option<&str>) -> Option<Option<&'u st
     let Some(protocol) = protocol else { return part("http://", name, None).map(|_| None) };
     let (rest, reference) = rest.split_once('#').map_or((rest, None), |(rest, reference)| (rest, Some(reference)));
     let (file_end, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
-    let (authority, path) = match file_end.find('/') {
-        Some(at) => (&file_end[..at], &file_end[at..]),
-        None => (file_end, ""),
-    };
+    let (authority, path) = file_end.split_at(file_end.find('/').unwrap_or(file_end.len()));
     let (user, host) = authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
     let host = if host.starts_with('[') {
         host.split_inclusive(']').next().unwrap_or(host)

@@ -34,7 +34,7 @@ use crate::workarounds::row_casts;
 /// Functions that return or combine their arguments, which therefore need a common type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
 /// Name prefixes of functions that search for an argument in a list or insert it.
-const LIST_PREFIXES: &[&str] = &["array_", "list_"];
+const LIST_PREFIXES: &[&str] = &["array_", "list_", "flink_array_"];
 
 /// DataFusion's analyzer rules, with our type coercion.
 pub(crate) fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {

@@ -2,6 +2,7 @@
 //! rules then resolve types, time zones and precision.
 
 pub(crate) mod aggregates;
+pub(crate) mod by_type;
 pub(crate) mod choice;
 pub(crate) mod coercion;
 pub(crate) mod constants;
@@ -16,10 +17,12 @@ pub(crate) mod series;
 pub(crate) mod session_call;
 pub(crate) mod similar_to;
 pub(crate) mod star_names;
+pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod table_check;
 pub(crate) mod time;
 pub(crate) mod unnest;
+pub(crate) mod user_functions;
 pub(crate) mod using;
 pub(crate) mod views;
 pub(crate) mod window_call;
@@ -37,8 +40,9 @@ use self::time::TimeRules;
 use crate::expr::plans;
 use crate::time::Zone;
 
-/// Runs the analyzer: coerces types and applies the session time zone.
+/// Runs the analyzer: inlines user functions, coerces types and applies the session time zone.
 pub(crate) fn resolve_types(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> Result<LogicalPlan> {
+    let plan = user_functions::inline::replace_calls(plan, &|body| resolve_types(body, config, zone))?;
     let mut rules = coercion::analyzer_rules();
     rules.push(Arc::new(TimeRules { zone }));
     if plans::has_subqueries(&plan) {

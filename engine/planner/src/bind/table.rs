@@ -231,6 +231,7 @@ pub(crate) fn plan_expr(
     what: &str,
 ) -> Result<Expr, DataFusionError> {
     let mut ast = ast.clone();
+    session.apply_semantics(&mut ast)?;
     synonyms::write_out_in_job(&mut ast, &|name| session.has_function(name)).map_err(crate::diagnostics::external)?;
     letter_case::resolve_expr(&mut ast, schema.as_arrow());
     let plan = |ast: &sqlparser::ast::Expr| {

@@ -15,6 +15,10 @@ use crate::error::{Code, Diagnostic, Span};
 use crate::functions::FLINK_DIFFERENCES;
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::walk;
+use crate::settings::functions::Semantics;
+
+/// The differences that `sql.functions` doesn't remove.
+const UNDER_ANY_SEMANTICS: &[&str] = &["CAST TIMESTAMP", "first_value", "last_value", "listagg", "array_agg"];
 
 /// Names of functions that also have other names. Only these spellings get a note.
 const FLINK_ALIASES: &[&str] = &["listagg", "collect", "array_agg", "array_contains", "array_concat"];
@@ -25,17 +29,17 @@ pub(crate) struct FlinkNotes(RefCell<BTreeMap<usize, Option<Span>>>);
 
 impl FlinkNotes {
     /// Scans a query as written; `ast` provides the source spans.
-    pub(crate) fn look(&self, plan: &LogicalPlan, ast: &impl Visit) {
+    pub(crate) fn look(&self, plan: &LogicalPlan, ast: &impl Visit, semantics: Semantics) {
         let _nothing_fails = plan.apply_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
             node.apply_expressions(|expr| {
-                self.scan_expr(expr, &schema, ast);
+                self.scan_expr(expr, &schema, ast, semantics);
                 Ok(TreeNodeRecursion::Continue)
             })
         });
     }
 
-    fn scan_expr(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
+    fn scan_expr(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit, semantics: Semantics) {
         let _nothing_fails = expr.apply(|part| {
             // No other expression can differ, and typing is expensive.
             if matches!(
@@ -43,7 +47,8 @@ impl FlinkNotes {
                 Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::WindowFunction(_) | Expr::Cast(_) | Expr::TryCast(_)
             ) {
                 for (at, one) in FLINK_DIFFERENCES.iter().enumerate() {
-                    if !self.0.borrow().contains_key(&at) && (one.applies)(part, schema as &dyn ExprSchema) {
+                    let differs = semantics == Semantics::Postgresql || UNDER_ANY_SEMANTICS.contains(&one.word);
+                    if differs && !self.0.borrow().contains_key(&at) && (one.applies)(part, schema as &dyn ExprSchema) {
                         let place = place(one.word, ast);
                         if place.is_some() || !FLINK_ALIASES.contains(&one.word) {
                             self.0.borrow_mut().insert(at, place);

@@ -8,7 +8,7 @@ use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{CaseWhen, Expr, GroupByExpr, Ident, OrderBy, Query, Select, SelectItem, SetExpr, Value, Visit};
 
 use super::unique_names;
-use crate::operators::aggregate::AggregateFunction;
+use crate::operators::aggregate::statistic::is_aggregate;
 use crate::parse::{names, walk};
 
 /// Rewrites the SELECTs of `query`, excluding its subqueries.
@@ -56,7 +56,7 @@ fn keys(select: &Select) -> Vec<&Expr> {
 fn collect_calls(node: &impl Visit, calls: &mut Vec<Expr>) {
     let _: ControlFlow<()> = walk::expressions(node, |expr| {
         if let Expr::Function(call) = expr
-            && (call.over.is_some() || AggregateFunction::from_name(&names::last(&call.name)).is_some())
+            && (call.over.is_some() || is_aggregate(&names::last(&call.name)))
         {
             calls.push(expr.clone());
         }

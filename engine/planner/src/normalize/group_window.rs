@@ -9,12 +9,13 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArgumentList, FunctionArguments, GroupByExpr,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArguments, GroupByExpr,
     Ident, ObjectName, ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
     TableFunctionArgs, TableWithJoins, Value,
 };
 
 use crate::error::{Code, Diagnostic, Result};
+pub(crate) use crate::parse::calls::call;
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::{query, walk, window};
 
@@ -78,24 +79,6 @@ impl GroupWindow {
         let [start, end] = self.keys();
         call("named_struct", self.ident.span, vec![text("start"), start, text("end"), end])
     }
-}
-
-/// A call of a function by a plain name.
-pub(crate) fn call(name: &str, span: sqlparser::tokenizer::Span, args: Vec<Expr>) -> Expr {
-    Expr::Function(Function {
-        name: ObjectName::from(vec![Ident { value: name.to_owned(), quote_style: None, span }]),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(FunctionArgumentList {
-            duplicate_treatment: None,
-            args: args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect(),
-            clauses: Vec::new(),
-        }),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    })
 }
 
 /// An unquoted name and plain arguments, if the expression is a call of that shape.

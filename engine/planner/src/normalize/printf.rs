@@ -40,7 +40,7 @@ fn conversion(field: &str, at: usize) -> Option<String> {
     let value = match (kind, decimals) {
         ("s", None) => format!("CAST(${at} AS STRING)"),
         ("d" | "i", None) => format!("CAST(CAST(${at} AS BIGINT) AS STRING)"),
-        ("f", _) => format!("__fixed(CAST(${at} AS DOUBLE), {})", decimals.unwrap_or("6").parse::<u8>().ok()?),
+        ("f", _) => format!("fixed_point(CAST(${at} AS DOUBLE), {})", decimals.unwrap_or("6").parse::<u8>().ok()?),
         _ => return None,
     };
     let Some(flag) = width.chars().next() else { return Some(value) };

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
 
 use super::{
-    array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, named_window, numbers,
-    row_values, state_ttl, time_join, unique_names, unnest, unsupported, values,
+    array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, json, named_window, numbers,
+    row_values, standard_forms, state_ttl, time_join, unique_names, unnest, unsupported, values,
 };
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};
@@ -92,6 +92,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        standard_forms::rewrite_select(select);
         self.errors.extend(named_window::rewrite(select).err());
         self.errors.extend(distinct_on::rewrite(select).err());
         ControlFlow::Continue(())
@@ -119,6 +120,8 @@ impl VisitorMut for Rewriter<'_> {
         unsupported::check_expr(expr, self.errors);
         self.errors.extend(row_values::rewrite(expr).err());
         self.errors.extend(array_query::rewrite(expr).err());
+        self.errors.extend(standard_forms::rewrite(expr).err());
+        self.errors.extend(json::rewrite(expr).err());
         if let Expr::Interval(literal) = expr {
             if let Err(error) = interval::normalize(literal) {
                 self.errors.push(error);

@@ -14,7 +14,7 @@ use sqlparser::tokenizer::Span;
 use super::balance::in_pairs;
 use super::group_window::call;
 use crate::error::{Code, Diagnostic, Result};
-use crate::operators::aggregate::AggregateFunction;
+use crate::operators::aggregate::statistic::is_aggregate;
 use crate::parse::query::select_all;
 use crate::parse::tokens::span_of_node;
 use crate::parse::{names, walk};
@@ -168,7 +168,7 @@ fn operand(row: &Expr) -> Result<Option<Vec<Expr>>> {
 /// The row before IN moves into the subquery's WHERE, where it can't aggregate.
 fn check_not_aggregated(row: &Expr) -> Result<()> {
     let found = walk::outer_expressions_mut(&mut row.clone(), |part| match part {
-        Expr::Function(it) if AggregateFunction::from_name(&names::last(&it.name).to_lowercase()).is_some() => {
+        Expr::Function(it) if is_aggregate(&names::last(&it.name)) => {
             ControlFlow::Break(())
         }
         _ => ControlFlow::Continue(()),

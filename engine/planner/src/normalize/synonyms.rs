@@ -7,10 +7,11 @@ use sqlparser::ast::{
     Value, VisitMut,
 };
 
+use super::flink::forms;
 use super::printf;
 use crate::error::{Code, Diagnostic, Result};
 use crate::infer::literal;
-use crate::normalize::{self, group_window};
+use crate::normalize;
 use crate::parse::{names, shorthand, time_join, tokens, walk};
 
 /// An internal operator that returns its left operand, a boolean as 0 or 1. DataFusion's hook for aggregates has no types.
@@ -18,9 +19,6 @@ pub(crate) const AS_NUMBER: &str = "as number";
 
 /// The size limit of an expanded call. An argument used twice doubles the size at each nesting level.
 const CALL_BYTES_MAX: usize = 64 << 10;
-
-/// The functions that are built from functions which only batch queries have.
-const BATCH_ONLY: [&str; 5] = ["mode", "percentile_disc", "printf", "quantile", "quantile_disc"];
 
 /// The main names of the functions that batch queries have in addition to the built-in ones.
 pub(crate) const NAMES: &str = "approx_count_distinct arg_max arg_min count_if date date_diff dayname epoch epoch_ms first \
@@ -100,6 +98,9 @@ const JSON_AT_PATH: &str = "coalesce(json_value($1, $2), json_query($1, $2))";
 /// Replaces each such call in a batch query.
 pub(crate) fn write_out(query: &mut Query) -> Result<()> {
     replace(query, |expr| {
+        if let Some(ours) = forms::expand(expr, false)? {
+            return Ok(Some(ours));
+        }
         normalize(expr);
         written_out(expr)
     })
@@ -108,13 +109,16 @@ pub(crate) fn write_out(query: &mut Query) -> Result<()> {
 /// Replaces the calls that a job can run. `is_defined` takes a function's name in lower case.
 pub(crate) fn write_out_in_job(node: &mut impl VisitMut, is_defined: &dyn Fn(&str) -> bool) -> Result<()> {
     replace(node, |expr| {
+        if let Some(ours) = forms::expand(expr, true)? {
+            return Ok(Some(ours));
+        }
         let Expr::Function(call) = expr else { return Ok(None) };
         let name = names::last(&call.name).to_ascii_lowercase();
-        if is_defined(&name) || BATCH_ONLY.contains(&name.as_str()) { Ok(None) } else { written_out(expr) }
+        if is_defined(&name) { Ok(None) } else { written_out(expr) }
     })
 }
 
-fn replace(node: &mut impl VisitMut, replacement: impl Fn(&mut Expr) -> Result<Option<Expr>>) -> Result<()> {
+pub(super) fn replace(node: &mut impl VisitMut, replacement: impl Fn(&mut Expr) -> Result<Option<Expr>>) -> Result<()> {
     let flow = walk::expressions_mut(node, |expr| {
         match replacement(expr) {
             Ok(Some(ours)) => *expr = ours,
@@ -201,15 +205,12 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     let quantile = |fraction: &Expr| filled("__quantile($1, $2)", &[&ours, fraction], expr);
     Ok(Some(match arguments.get(1) {
         None => filled("__mode($1)", &[&ours], expr)?,
-        Some(Expr::Array(fractions)) => {
-            group_window::call("make_array", expr.span(), fractions.elem.iter().map(quantile).collect::<Result<_>>()?)
-        }
         Some(fraction) => quantile(fraction)?,
     }))
 }
 
 /// `template` with `arguments` for `$1`, `$2`, …, with the span of `call`.
-fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
+pub(super) fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
     if call.to_string().len() > CALL_BYTES_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("this call expands to more than {CALL_BYTES_MAX} bytes"))
             .hint("compute its arguments in a subquery"));
@@ -227,7 +228,7 @@ fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
     Ok(ours)
 }
 
-fn text_of(expr: &Expr) -> Option<String> {
+pub(super) fn text_of(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Value(value) => value.value.clone().into_string(),
         _ => None,

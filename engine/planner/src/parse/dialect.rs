@@ -9,6 +9,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
 use super::keyword::is_word;
+use super::{json, predicates};
 
 /// PostgreSQL with backticks, Flink's table versions, and `EMIT`, `ALLOW LATENESS`, `LATE DATA` after a query.
 #[derive(Debug, Default, Clone, Copy)]
@@ -41,6 +42,10 @@ impl Dialect for TideraceDialect {
         ch == '"' || ch == '`'
     }
 
+    fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
+        json::call_with_clauses(parser)
+    }
+
     /// sqlparser would read `a IS NOT DISTINCT FROM b AND c` as a comparison with `b AND c`.
     fn parse_infix(&self, parser: &mut Parser<'_>, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
         let compare = if parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
@@ -48,7 +53,7 @@ impl Dialect for TideraceDialect {
         } else if parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]) {
             Expr::IsNotDistinctFrom
         } else {
-            return None;
+            return predicates::after(parser, left);
         };
         Some(parser.parse_subexpr(precedence).map(|right| compare(Box::new(left.clone()), Box::new(right))))
     }

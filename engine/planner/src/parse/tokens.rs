@@ -6,6 +6,7 @@ use sqlparser::tokenizer::{Location, Span as TokenSpan, Token, TokenWithSpan, To
 
 use super::dialect::TideraceDialect;
 use super::keyword::is_word;
+use super::predicates::WHEN_LIST;
 use super::variables::Substituted;
 use super::{options_hint, time_join};
 use crate::error::{Code, Diagnostic, Span};
@@ -150,6 +151,7 @@ fn word(value: &str, keyword: Keyword) -> Token {
 /// - `TABLE t` as an argument → `t`; `TABLE t PARTITION BY a, b, next` → `t, PARTITION_KEYS => (a, b), next`;
 /// - `JSON_OBJECT(KEY 'a' VALUE x, 'b': y)` → `JSON_OBJECT('a', x, 'b', y)`;
 /// - `MAP['a', 1]` → `map_of('a', 1)`; with one value in the brackets it is an element of a column called map;
+/// - `WHEN a, b THEN` → a call of [`WHEN_LIST`]; `TRIM(BOTH FROM s)` → `TRIM(BOTH ' ' FROM s)`;
 /// - `ROW<…>` → `STRUCT<…>`, and `NOT NULL` inside it → `OPTIONS(not_null = true)`;
 /// - `TIMESTAMP(p) WITH LOCAL TIME ZONE` → `TIMESTAMPTZ(p)`, `TIMESTAMP_LTZ '…'` → `TIMESTAMPTZ '…'`.
 fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
@@ -202,8 +204,17 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 replaced.push((code[position + 1], vec![Token::LParen]));
                 replaced.push((code[end], vec![Token::RParen]));
             }
-        } else if is_word(token, "JSON_OBJECT") && *at(position + 1) == Token::LParen {
+        } else if (is_word(token, "JSON_OBJECT") || is_word(token, "JSON_OBJECTAGG")) && *at(position + 1) == Token::LParen {
             json_members(&code, &tokens, position + 1, &mut replaced);
+        } else if is_word(token, "WHEN") && *previous != Token::Period {
+            if let Some(then) = when_list_end(&code[position + 1..], &tokens) {
+                replaced.push((index, vec![token.clone(), word(WHEN_LIST, Keyword::NoKeyword), Token::LParen]));
+                replaced.push((then, vec![Token::RParen, tokens[then].token.clone()]));
+            }
+        } else if is_word(token, "TRIM") && *at(position + 1) == Token::LParen && is_word(at(position + 3), "FROM") {
+            if ["BOTH", "LEADING", "TRAILING"].iter().any(|side| is_word(at(position + 2), side)) {
+                replaced.push((code[position + 3], vec![Token::SingleQuotedString(" ".to_owned()), at(position + 3).clone()]));
+            }
         } else if is_word(token, "TIMESTAMP") {
             let length = if *at(position + 1) == Token::LParen { 3 } else { 0 };
             let zone = (position + 1 + length..).take(4);
@@ -229,6 +240,26 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     out
+}
+
+/// The index of the THEN after a WHEN, if there is a top-level comma between them.
+fn when_list_end(code: &[usize], tokens: &[TokenWithSpan]) -> Option<usize> {
+    let (mut depth, mut is_list, mut previous) = (0usize, false, &Token::Comma);
+    for index in code.iter().copied() {
+        let token = &tokens[index].token;
+        match token {
+            // The word was a column's name.
+            Token::Comma if *previous == Token::Comma => return None,
+            Token::Comma => is_list |= depth == 0,
+            Token::LBracket | Token::LParen | Token::LBrace => depth += 1,
+            Token::RBracket | Token::RParen | Token::RBrace => depth = depth.checked_sub(1)?,
+            _ if is_word(token, "WHEN") => return None,
+            _ if depth == 0 && is_word(token, "THEN") => return is_list.then_some(index),
+            _ => {}
+        }
+        previous = token;
+    }
+    None
 }
 
 /// Where the bracket that opens at `position` closes, if it contains a top-level comma.

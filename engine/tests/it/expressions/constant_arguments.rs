@@ -11,7 +11,17 @@ fn planning_error(expr: &str) -> Option<Code> {
 
 #[test]
 fn an_invalid_constant_is_refused() {
-    for expr in ["encode(s, 'UTF-8')", "encode(b, 'x')", "decode(s, 'UTF-8')", "array_sort(a, false)", "parse_url(s, 'NOPE')"] {
+    for expr in [
+        "encode(s, 'UTF-9')",
+        "encode(b, 'x')",
+        "decode(s, 'x')",
+        "array_sort(a, 'up')",
+        "sha2(s, 1)",
+        "convert_tz(s, 'UTC', 'Mars')",
+        "regexp_extract_all(s, '(')",
+        "json_query(s, '$[?(@.a)]' WITH WRAPPER)",
+        "parse_url(s, 'NOPE')",
+    ] {
         assert_eq!(planning_error(expr), Some(Code::InvalidArgument), "{expr}");
     }
 }

@@ -27,6 +27,7 @@ const FIELD_EXTRACTORS: &[&str] = &[
     "minute",
     "second",
     "date_format",
+    "flink_date_format",
     "to_char",
     "date_part",
     "timestampdiff",
@@ -35,7 +36,7 @@ const FIELD_EXTRACTORS: &[&str] = &[
 const MOVE_ON_CLOCK: &[(&str, usize)] =
     &[("date_trunc", 1), ("floor_time", 1), ("ceil_time", 1), ("date_bin", 1), (DATE_ADD, 0), (DATE_SUBTRACT, 0)];
 /// Functions that parse or format a time and take the zone as their last argument, after a pattern.
-const TAKE_ZONE: &[&str] = &["from_unixtime", "unix_timestamp", "to_timestamp_ltz"];
+const TAKE_ZONE: &[&str] = &["from_unixtime", "unix_timestamp", "try_unix_timestamp", "to_timestamp_ltz"];
 fn refuse_zone_pattern(function: &str, pattern: Option<&Expr>) -> Result<()> {
     let Some(ScalarValue::Utf8(Some(text)) | ScalarValue::Utf8View(Some(text)) | ScalarValue::LargeUtf8(Some(text))) =
         pattern.and_then(literal)
@@ -213,7 +214,7 @@ impl TimeRules {
         if !is_changed {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
-        if matches!(call.func.name(), "date_format" | "to_char") {
+        if matches!(call.func.name(), "date_format" | "flink_date_format" | "to_char") {
             refuse_zone_pattern(call.func.name(), call.args.get(1))?;
         }
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
