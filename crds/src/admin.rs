@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub use self::start::{CHECKPOINT_FORMAT, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, START_VARIABLE};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::admin::{FullStatusReply, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
+pub use crate::serving::RoleEntry;
 
 /// Port of the admin API, mTLS.
 pub const ADMIN_PORT: u16 = 8443;
@@ -23,6 +24,10 @@ pub const ADMIN_PORT: u16 = 8443;
 pub const HEALTH_PORT: u16 = 8080;
 /// Port for Raft and rows between the workers of a job, mTLS. A job with one worker doesn't open it.
 pub const PEER_PORT: u16 = 8444;
+/// Port of the PostgreSQL protocol, TLS. Only worker 0 of a job with `spec.serving` opens it.
+pub const SQL_PORT: u16 = 5432;
+/// Port of the webhook tables and the console; opened with [`SQL_PORT`].
+pub const HTTPS_PORT: u16 = 8445;
 /// DNS name in every worker certificate of a job with several workers. Peers verify it in both directions.
 pub const PEER_NAME: &str = "tiderace-worker";
 /// The most workers that a job can have.
@@ -38,6 +43,10 @@ pub const CHECKPOINTED_FILE: &str = "checkpointed";
 pub const TLS_DIRECTORY: &str = "/etc/tiderace/tls";
 /// Folder in the pod with one file for each name of `spec.sql.secretRefs`.
 pub const SECRETS_DIRECTORY: &str = "/etc/tiderace/secrets";
+/// Directory in the pod with [`ROLES_FILE`], and the `tls.crt` and `tls.key` for clients. All are reloaded when they change.
+pub const SERVING_DIRECTORY: &str = "/etc/tiderace/serving";
+/// File in [`SERVING_DIRECTORY`] with a JSON list of [`RoleEntry`].
+pub const ROLES_FILE: &str = "roles.json";
 /// The worker's working directory: its volume, or an emptyDir.
 pub const WORK_DIRECTORY: &str = "/var/lib/tiderace";
 
@@ -187,6 +196,8 @@ impl Notice {
     pub const REPLICATION_SLOT: &str = "ReplicationSlot";
     /// A sink has not found files of a completed checkpoint. It becomes a reason of the condition `Warning`.
     pub const OUTPUT_MISSING: &str = "OutputMissing";
+    /// A view that a role may read cannot be queried.
+    pub const VIEW_NOT_SERVED: &str = "ViewNotServed";
 }
 
 /// `POST /v1/slots:drop`: drops the replication slots of a job that is being deleted with its working directory.

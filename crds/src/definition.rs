@@ -129,10 +129,11 @@ mod tests {
             "self.all(name, name.matches(",
             "has(self.snapshot) != has(self.uri)",
             "!has(self.uri) || !has(self.storageClassName)",
+            "self.matches('^[a-z_][a-z0-9_-]*$')",
         ] {
             assert!(text.contains(rule), "{rule}");
         }
-        assert_eq!(text.matches("\"rule\":").count(), 19, "a rule without a line here");
+        assert_eq!(text.matches("\"rule\":").count(), 20, "a rule without a line here");
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod problem;
 pub mod quantity;
 mod resources;
 mod schema;
+mod serving;
 mod sql;
 mod state_spec;
 mod state_status;
@@ -37,6 +38,7 @@ pub mod yaml;
 pub mod v1alpha1 {
     pub use crate::manifest::Manifest;
     pub use crate::resources::{Cores, MemorySize};
+    pub use crate::serving::{ServingRole, ServingSpec, ServingStatus, ServingTls};
     pub use crate::sql::{ConfigMapKey, SecretKey, Sql};
     pub use crate::state_spec::{RestoreFrom, SnapshotSettings};
     pub use crate::state_status::{

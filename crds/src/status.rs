@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::v1::StateOutcome;
+use crate::serving::ServingStatus;
 use crate::state_status::{Advice, HistoryEntry, Order, StateStatus};
 use crate::workers_status::WorkersStatus;
 
@@ -103,6 +104,10 @@ pub struct StreamingJobStatus {
     /// The size that suits the measured load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<Advice>,
+
+    /// Where clients connect, if `spec.serving` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<ServingStatus>,
 
     /// Ready, Running and PlanValid are always present. The others, such as Reconciling and Stalled, are present only while True.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::resources::{Cores, MemorySize};
+use crate::serving::ServingSpec;
 use crate::sql::Sql;
 use crate::state_spec::{RestoreFrom, SnapshotSettings};
 use crate::status::StreamingJobStatus;
@@ -186,6 +187,10 @@ pub struct StreamingJobSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_on_secret_change: Option<bool>,
 
+    /// Opens ports for SQL clients, webhook tables and the console. Cluster only; `tiderace run` has `--listen`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<ServingSpec>,
+
     /// Fields of a newer version. Clients that only list jobs ignore them; `from_json` rejects them.
     #[serde(flatten, skip_serializing)]
     #[schemars(skip)]
@@ -221,6 +226,7 @@ impl StreamingJobSpec {
             restore_from: None,
             snapshots: None,
             restart_on_secret_change: None,
+            serving: None,
             unknown: BTreeMap::new(),
         }
     }

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use axum::Router;
+use axum::extract::ConnectInfo;
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use axum_server::accept::Accept;
@@ -122,7 +123,7 @@ impl Service<SocketAddr> for Admission {
             return ready(Err(io::Error::other("too many requests in progress")));
         };
         let (router, permit) = (self.router.clone(), Arc::new(permit));
-        ready(Ok(Session { router, permit, certificate: None, opened: Instant::now(), age_max: self.limits.age }))
+        ready(Ok(Session { router, peer, permit, certificate: None, opened: Instant::now(), age_max: self.limits.age }))
     }
 }
 
@@ -130,6 +131,7 @@ impl Service<SocketAddr> for Admission {
 #[derive(Clone)]
 struct Session {
     router: Router,
+    peer: SocketAddr,
     permit: Arc<Place>,
     certificate: Option<ClientCertificate>,
     opened: Instant,
@@ -146,6 +148,7 @@ impl Service<Request<Incoming>> for Session {
     }
 
     fn call(&mut self, mut request: Request<Incoming>) -> Self::Future {
+        request.extensions_mut().insert(ConnectInfo(self.peer));
         if let Some(certificate) = &self.certificate {
             request.extensions_mut().insert(certificate.clone());
         }

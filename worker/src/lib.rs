@@ -21,6 +21,7 @@ mod reference;
 mod run;
 mod savepoint;
 pub mod serve;
+mod serving;
 mod top;
 mod transfer;
 mod workers;

@@ -45,7 +45,7 @@ crate::mirror! {
     }
     with {
         pod_ttl_seconds_after_finished: None, service_account: None, restore_from: None, snapshots: None,
-        restart_on_secret_change: None, unknown: BTreeMap::new(),
+        restart_on_secret_change: None, serving: None, unknown: BTreeMap::new(),
     }
 }
 
@@ -117,7 +117,10 @@ crate::mirror! {
         outcome: Option<Outcome>, restarts: Option<Restarts>, rows: Option<Rows>, lag: Option<Lag>,
         restart_nonce: Option<String>, conditions: Vec<Condition>,
     }
-    with { workers: v1alpha1::WorkersStatus::default(), state: v1alpha1::StateStatus::default(), history: Vec::new(), advice: None, }
+    with {
+        workers: v1alpha1::WorkersStatus::default(), state: v1alpha1::StateStatus::default(), history: Vec::new(), advice: None,
+        serving: None,
+    }
 }
 
 crate::mirror! {

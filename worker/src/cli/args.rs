@@ -13,6 +13,7 @@ use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::remote::is_remote;
 
 use super::help;
+use super::serving::{ListenArgs, ServingArgs};
 use crate::job::restore::RestoreArgs;
 use crate::{diff, inspect, savepoint};
 
@@ -203,6 +204,9 @@ pub(crate) struct RunArgs {
     /// Run on N worker processes, as on Kubernetes; --cores and --memory apply to each [default: run in this process]
     #[arg(long, value_name = "N", value_parser = worker_count())]
     pub workers: Option<u16>,
+
+    #[command(flatten)]
+    pub serving: ListenArgs,
 
     #[command(flatten)]
     pub pinning: Pinning,
@@ -532,6 +536,9 @@ pub(crate) struct ServeArgs {
     /// With checkpoints in S3, the other workers take over from one that is gone for this long
     #[arg(long, value_name = "TIME", default_value = "10 s", env = "TIDERACE_FAILOVER_TIMEOUT", hide_env = true, value_parser = duration)]
     pub failover_timeout: Duration,
+
+    #[command(flatten)]
+    pub serving: ServingArgs,
 
     #[command(flatten)]
     pub pinning: Pinning,

@@ -27,6 +27,7 @@ Examples:
   tiderace run job.sql
   tiderace run job.yaml -D input=/data/bids --cores 4 --memory 8Gi
   tiderace run job.sql --query 'SELECT * FROM totals ORDER BY n DESC LIMIT 10'
+  tiderace run job.sql --listen --checkpoint-dir checkpoints
   tiderace run job.sql --workers 3 --cores 2 --checkpoint-dir checkpoints
   tiderace run job.sql --checkpoint-dir checkpoints --restore-from savepoints/monday --rewind
   tiderace run job.sql --log json 2>log.jsonl >rows.txt

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub mod exit;
 mod help;
+pub(crate) mod serving;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -113,7 +114,7 @@ impl Console {
         match self.plan(&arguments.check.job, false) {
             Ok((file, plan)) => {
                 let given = Given::to_plan(&arguments.check.job, &file);
-                if let Err(error) = given.and_then(|given| plan_check::check_sinks(&plan, &file, &given)) {
+                if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
                 plan_check::notes(&plan, &file).iter().for_each(|note| self.info(note));

@@ -10,6 +10,7 @@ use tiderace_engine::runtime::NodeKind;
 const REASONS_MAX: usize = 8;
 
 const FEATURES: &[fn(Connectors) -> Connectors] = &[
+    tiderace_webhook::register,
     #[cfg(feature = "kafka")]
     tiderace_kafka::register,
     #[cfg(feature = "kafka")]

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
-use tiderace_crds::v1alpha1::{Cores, Manifest, MemorySize};
+use tiderace_crds::v1alpha1::{Cores, Manifest, MemorySize, ServingSpec};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
@@ -52,6 +52,8 @@ pub struct JobFile {
     pub(crate) allows_checkpoints: bool,
     /// The pod's folders, if the job has a manifest.
     pub(crate) folders: Option<PodFolders>,
+    /// The manifest's `serving`.
+    pub(crate) serving: Option<ServingSpec>,
 }
 
 #[derive(Clone, Debug)]
@@ -110,6 +112,7 @@ impl JobFile {
             replicas: 1,
             allows_checkpoints: true,
             folders: None,
+            serving: None,
         }
     }
 
@@ -152,6 +155,7 @@ impl JobFile {
         let resources = spec.resources.unwrap_or_default();
         Ok(Self {
             folders,
+            serving: spec.serving,
             name: manifest.job.metadata.name.unwrap_or_default(),
             lines,
             sql,

@@ -9,6 +9,7 @@ pub mod machine;
 pub(crate) mod plan_check;
 pub(crate) mod planning;
 pub(crate) mod pod_folders;
+pub(crate) mod pod_memory;
 pub(crate) mod restore;
 pub(crate) mod secret_files;
 pub(crate) mod slots;

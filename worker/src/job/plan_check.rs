@@ -12,10 +12,11 @@ use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::runtime::remote::{self, is_remote};
 
 use crate::cli::args::CheckCommand;
-use crate::job::checkpoints;
 use crate::job::job_file::{JobFile, SourceText};
 use crate::job::planning::{self, Given};
 use crate::job::state_diff::{self, Previous};
+use crate::job::{checkpoints, pod_memory};
+use crate::serving::ingest;
 
 /// The maximum number of errors in a reply.
 pub(crate) const PROBLEMS_MAX: usize = 50;
@@ -74,7 +75,7 @@ fn check_file(
     };
     let directory = checkpoints::directory(&plan, workers, file.has_checkpoint_volume());
     checkpoints::check_allowed(file, directory.as_deref()).map_err(|error| vec![problem(&error, None)])?;
-    check_sinks(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
+    check_deployable(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
     let warnings: Vec<_> =
         of_checkpoints.into_iter().chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
@@ -85,9 +86,13 @@ fn check_file(
     Ok(reply)
 }
 
-/// Fails if a sink cannot work with the job's checkpoint directory.
-pub(crate) fn check_sinks(plan: &JobPlan, file: &JobFile, given: &Given) -> Result<(), Diagnostic> {
+/// Fails if a sink cannot work with the job's checkpoint directory, or its manifest lacks what serving needs.
+pub(crate) fn check_deployable(plan: &JobPlan, file: &JobFile, given: &Given) -> Result<(), Diagnostic> {
     let directory = checkpoints::directory(plan, file.replicas, file.has_checkpoint_volume());
+    if file.folders.is_some() {
+        ingest::check_plan(plan, file.serving.is_some(), directory.is_some() && file.has_checkpoint_volume())?;
+        pod_memory::serving_bytes(file, pod_memory::budget_bytes(plan, file, None))?;
+    }
     let checked = directory.map_or(Ok(()), |directory| remote::check_sinks(&plan.graph, &directory));
     checked.map_err(|error| given.secrets.redact_diagnostic(error))
 }

@@ -16,7 +16,11 @@ use super::layout::printable;
 
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
-const TARGETS: [(&str, Level); 12] = [
+const TARGETS: [(&str, Level); 16] = [
+    ("tiderace_access", Level::WARN),
+    ("tiderace_pgwire", Level::WARN),
+    ("tiderace_views", Level::WARN),
+    ("tiderace_webhook", Level::WARN),
     ("tiderace_connect", Level::WARN),
     ("tiderace_hybrid", Level::INFO),
     ("tiderace_kafka", Level::INFO),

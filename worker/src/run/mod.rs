@@ -1,21 +1,22 @@
 //! `tiderace run`: starts a planned job, shows its progress, stops it on a signal, reports how it ended.
 
+mod listening;
 mod startup;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiderace_engine::Pipeline;
 use tiderace_engine::connect::Slot;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
 use tiderace_engine::plan::{JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_engine::runtime::restore::{Prepared, Scratch, Shape, StoredCheckpoint, Target, discard};
-use tiderace_engine::runtime::{CheckpointOptions, CheckpointStats, JobOptions, JobProgress};
+use tiderace_engine::runtime::{CheckpointOptions, CheckpointStats, Job, JobOptions, JobProgress, ViewFeed};
+use tiderace_storage::{PressureOptions, PressureWorker};
 
+use self::listening::Listening;
 use self::startup::Startup;
 use crate::cli::args::{LogFormat, RunArgs};
 use crate::cli::exit::Exit;
@@ -34,6 +35,7 @@ use crate::output::progress::{self, Live, Meter, Observation, Silences, SinkObse
 use crate::output::report::Located;
 use crate::output::result_table::ResultTable;
 use crate::output::summary::{Ending, Summary};
+use crate::serving::local::Listen;
 use crate::top::{self, Sample, Socket};
 use crate::workers;
 
@@ -84,7 +86,10 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
     };
     plan_check::notes(&plan, &file).iter().for_each(|note| console.info(note));
-    let plan = Arc::new(plan);
+    let serving = match Listen::decide(&arguments.serving, &plan, restore.as_ref().map(Restore::directory)) {
+        Ok(serving) => serving,
+        Err(error) => return console.refuse_alone(error),
+    };
     // Planning a query turns this on again for the views that it reads.
     plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
     let queries: Result<Vec<_>, _> =
@@ -115,15 +120,21 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     if plan.graph.nodes.is_empty() {
         return Exit::Success;
     }
+    let (mut listening, feed) = match serving.map(|how| Listening::open(how, &file.name, &plan, &given.secrets)).transpose() {
+        Ok(opened) => opened.unzip(),
+        Err(error) => return console.refuse_alone(error),
+    };
     let (mut options, mut target) = (options, None);
     if let Some(restore) = &restore {
-        match prepare(&starting, restore, &plan, &mut options, !queries.is_empty()) {
+        match prepare(&starting, restore, &plan, &mut options, !queries.is_empty() || listening.is_some()) {
             Ok(prepared) => target = Some(prepared),
             Err(error) => return console.refuse_alone(error),
         }
     }
     let resumed = restore.as_ref().and_then(Restore::stored).map(StoredCheckpoint::version);
-    let (summary, left_out, outcome) = drive(console, &file, &plan, options, Startup::new(resumed), &events);
+    let running = Running::start(&plan, options, feed);
+    let (summary, left_out, outcome) = drive(console, &file, &plan, &running, Startup::new(resumed), &events, listening.as_mut());
+    drop(listening.take_if(|_| summary.ending != Ending::Finished));
     // What is left was for a start that has failed; the next one would remove it, too.
     drop(target.as_ref().map(discard));
     events.take().iter().for_each(|text| console.info(text));
@@ -139,8 +150,36 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
             Exit::Failed
         }
     };
+    match (listening.zip(running.signals), summary.ending) {
+        (_, Ending::Aborted) => running.job.abandon(),
+        (Some((listening, signals)), _) => listening.linger(console, &running.job, &signals, &events),
+        (None, _) => {}
+    }
     show_summary(console, &summary, left_out);
     exit
+}
+
+/// A job that has been started.
+struct Running {
+    job: Job,
+    options: JobOptions,
+    totals: Totals,
+    signals: Option<Receiver<u8>>,
+    _pressure: Option<PressureWorker>,
+}
+
+impl Running {
+    fn start(plan: &JobPlan, mut options: JobOptions, feed: Option<ViewFeed>) -> Self {
+        let (totals, signals) = (Totals::of(&plan.graph), listen());
+        // Only state with a directory can give memory back.
+        let pressure = options.state_directory.is_some().then(|| PressureWorker::start(PressureOptions::default()));
+        if let Some(pressure) = &pressure {
+            options.pressure = pressure.gauge();
+        }
+        plan.views.values().for_each(|view| view.start(options.cores));
+        let job = Job::start_serving(None, plan.graph.clone(), options.clone(), plan.tuning, feed);
+        Self { job, options, totals, signals, _pressure: pressure }
+    }
 }
 
 /// Plans the job, for its checkpoint if it keeps any.
@@ -268,20 +307,18 @@ fn job_options(file: &JobFile, arguments: &RunArgs, demand: &Demand, plan: &JobP
     }
 }
 
-/// Runs `plan` and shows its progress. Returns the final counts, a warning if most rows were dropped, and how it ended.
+/// Shows the progress of a job until it ends. Returns the final counts, a warning if most rows were dropped, and how it ended.
 fn drive(
     console: &Console,
     file: &JobFile,
-    plan: &Arc<JobPlan>,
-    options: JobOptions,
+    plan: &JobPlan,
+    Running { job, options, totals, signals, .. }: &Running,
     mut startup: Startup,
     events: &Events,
+    mut listening: Option<&mut Listening<'_>>,
 ) -> (Summary, Option<LeftOut>, Outcome) {
-    let (totals, cores) = (Totals::of(&plan.graph), options.cores);
-    let signals = listen();
+    let cores = options.cores;
     let directory = options.checkpoints.as_ref().map(|checkpoints| checkpoints.directory.clone());
-    let pipeline = Pipeline::run(plan.clone(), options);
-    let job = pipeline.job();
     let mut screen = Screen::new(console, &plan.graph, &totals.observe(&job.progress(), &job.connectors()));
     let (mut is_stopping, mut silences) = (false, Silences::default());
     // The job runs even if the socket can't be opened; `tiderace top` then reports the problem with its folder.
@@ -292,6 +329,9 @@ fn drive(
     while !job.is_settled() {
         if let Some(text) = startup.update(job.is_open(), job.progress().elapsed) {
             screen.say(console, &text);
+        }
+        if let Some(addresses) = listening.as_mut().and_then(|listening| listening.poll(job, console.style.format)) {
+            screen.print(console, &addresses);
         }
         let sample = || Sample { waiting_for: startup.waiting_for().map(str::to_owned), ..Sample::of(&file.name, job) };
         if let Some(socket) = &socket {
@@ -319,7 +359,6 @@ fn drive(
                 }
                 let end = job.progress();
                 connectors::at_end(&job.connectors()).iter().for_each(|text| console.info(text));
-                pipeline.abandon();
                 return (summary(file, cores, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
             Err(RecvTimeoutError::Timeout) => {}
@@ -499,6 +538,14 @@ impl Screen {
                 }
                 console.note(&format!("out  {}{}\n", progress::sinks_line(now, rates.out), remark));
             }
+        }
+    }
+
+    /// Prints whole lines that are already in the console's format.
+    pub fn print(&self, console: &Console, lines: &str) {
+        match &self.live {
+            Some(live) => live.print(lines),
+            None => console.note(lines),
         }
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -109,7 +110,10 @@ impl Common<'_> {
             if let Some(checkpoints) = &mut options.checkpoints {
                 checkpoints.directory = worker_volume(mirror.path(), seat.ordinal);
             }
-            let job = join(&seat.worker(&seats), &plan, options);
+            let job = Arc::new(join(&seat.worker(&seats), &plan, options, None));
+            if let Some(clients) = &self.setup.clients {
+                clients.watch(seat.ordinal, &job);
+            }
             let mut opened = None;
             while !job.is_settled() {
                 if group.seats() != seats {

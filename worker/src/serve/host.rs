@@ -1,5 +1,6 @@
 //! A job inside its pod: its state, how to stop it, and how it ended.
 
+mod serving;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tracing::field::Empty;
 
 pub(crate) use self::status::watermark_us;
+use super::clients::Clients;
 use super::exceptions::{Exceptions, Refused};
 use super::fence::{Fence, Stale};
 use super::notices::Notices;
@@ -118,6 +120,8 @@ pub(crate) struct Host {
     /// The totals of the runs that have ended, and the current run. One lock, so that no run is counted twice or not at all.
     runs: Mutex<(Tally, Option<Arc<Job>>)>,
     group: OnceLock<Arc<Group>>,
+    /// Set if the job has `spec.serving`.
+    clients: OnceLock<Arc<Clients>>,
     state: watch::Sender<WorkerState>,
     /// When the job was last polled.
     polled: Mutex<Instant>,
@@ -185,6 +189,7 @@ impl Host {
             exceptions: Mutex::new(Exceptions::new(epoch)),
             runs: Mutex::default(),
             group: OnceLock::new(),
+            clients: OnceLock::new(),
             state: watch::Sender::new(WorkerState::Starting),
             polled: Mutex::new(Instant::now()),
             opening: Mutex::default(),
@@ -221,6 +226,7 @@ impl Host {
     /// Stores exceptions in the working directory from now on, and includes those of earlier processes.
     pub fn keep_exceptions_in(&self, folder: &std::path::Path) {
         lock(&self.exceptions).keep_in(folder, &self.job);
+        self.show_earlier_failures();
     }
 
     /// Whether a token is higher than all before, so that [`Self::record_token`] will write to the disk.
@@ -328,6 +334,16 @@ impl Host {
     /// This worker's Raft node, once it has started.
     pub fn group(&self) -> Option<&Arc<Group>> {
         self.group.get()
+    }
+
+    /// Closes the ports for clients, and leaves the Raft group. Blocks.
+    pub fn leave(&self) {
+        if let Some(server) = self.server() {
+            server.close();
+        }
+        if let Some(group) = self.group() {
+            group.leave();
+        }
     }
 
     /// The job's current state.
@@ -546,6 +562,9 @@ impl Host {
         }
         let job = Arc::new(start());
         lock(&self.runs).1 = Some(job.clone());
+        if let Some(clients) = self.clients() {
+            clients.watch(group.ordinal, &job);
+        }
         lock(&self.facts).sources = graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
         // Apply an order that arrived while the run was being started.
         self.execute_order();
@@ -567,6 +586,9 @@ impl Host {
             (RunEnd::Failed(error), _) if !job.has_stuck_threads() => self.fail_or_wait(error),
             (end, _) => end,
         };
+        if let Some(clients) = self.clients() {
+            clients.end_run(self, &job, &end);
+        }
         self.note_missing_output(&graph.sinks());
         self.observe(&job, &mut logged);
         self.write_exceptions(true);

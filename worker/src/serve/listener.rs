@@ -37,6 +37,12 @@ pub(crate) async fn bind(address: Option<IpAddr>, port: u16) -> Result<TcpListen
     })
 }
 
+/// Like [`bind`], for a port that another runtime serves. `flag` chooses it.
+pub(crate) async fn bind_std(address: Option<IpAddr>, port: u16, flag: &str) -> Result<std::net::TcpListener, Diagnostic> {
+    let bound = bind(address, port).await.map_err(|error| error.hint(format!("choose another port with {flag}")))?;
+    bound.into_std().map_err(|error| Diagnostic::new(Code::PortUnavailable, format!("cannot listen on port {port}: {error}")))
+}
+
 /// The caller's identity according to its certificate; attached to each request as an extension.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Caller {

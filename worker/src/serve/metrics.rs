@@ -11,6 +11,7 @@ use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 use tiderace_crds::admin::WorkerState;
 use tiderace_engine::error::Code;
 use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
+use tiderace_views::ViewState;
 
 use super::host::{Host, Kept, Moment, Planned, now_ms, watermark_us};
 use super::tally::Tally;
@@ -122,6 +123,14 @@ metrics! {
     SENT_ROWS = Counter "tiderace_network_sent_rows_total" [] "Rows sent to other workers.";
     RECEIVED_ROWS = Counter "tiderace_network_received_rows_total" [] "Rows received from other workers.";
     REJECTED_CONNECTIONS = Counter "tiderace_network_rejected_connections_total" [] "Connections to the peer port that were refused for their certificate, job, deploy epoch or build, or because there were too many.";
+    SQL_CONNECTIONS = Gauge "tiderace_serving_connections" [] "Open PostgreSQL connections. Only worker 0 of a job with `spec.serving` has the metrics of serving and of views.";
+    RELOAD_FAILING = Gauge "tiderace_serving_reload_failing" [] "1 while the files with the roles or the certificate for clients are unusable, and the previous ones stay in use.";
+    VIEW_SERVED = Gauge "tiderace_view_served" ["view"] "1 if a materialized view can be queried; 0 while it loads, or after it has exceeded its memory.";
+    VIEW_ROWS = Gauge "tiderace_view_rows" ["view"] "Rows in the served copy of a view.";
+    VIEW_SIZE = Gauge "tiderace_view_size_bytes" ["view"] "Size of the served copy of a view, with its indexes.";
+    VIEW_AGE = Gauge "tiderace_view_age_seconds" ["view"] "Time since the served copy of a view was last brought up to date.";
+    VIEW_ROWS_READ = Counter "tiderace_view_rows_read_total" ["view"] "Rows that queries have read from a view in the current run.";
+    VIEW_LOOKUPS = Counter "tiderace_view_lookups_total" ["view"] "Lookups by key or index in the current run.";
     MEMORY_PEAK = Gauge "tiderace_memory_peak_bytes" [] "Peak resident memory of the process.";
     MEMORY_LIMIT = Gauge "tiderace_memory_limit_bytes" [] "Memory available to the process: the lower of its cgroup limit and the machine's memory.";
     EXCEPTIONS = Counter "tiderace_exceptions_total" [] "Errors and rejected rows, as counted by `/v1/exceptions`.";
@@ -217,6 +226,7 @@ pub(crate) fn render(facts: &Facts<'_>) -> prometheus::Result<String> {
     }
     if let Some(host) = facts.host {
         job(&page, host)?;
+        serving(&page, host)?;
     }
     page.text()
 }
@@ -281,6 +291,23 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     for (core, queue) in moment.queues.iter().enumerate() {
         page.set(QUEUE, &[&core.to_string()], queue.used_bytes as f64)?;
         page.set(QUEUE_BUDGET, &[&core.to_string()], queue.budget_bytes as f64)?;
+    }
+    Ok(())
+}
+
+fn serving(page: &Page, host: &Host) -> prometheus::Result<()> {
+    let Some((clients, server)) = host.clients().zip(host.server()) else { return Ok(()) };
+    page.set_all(&[(SQL_CONNECTIONS, server.connections() as u64), (RELOAD_FAILING, clients.is_reload_failing().into())])?;
+    for view in server.views().unwrap_or_default() {
+        let label = [view.name.as_str()];
+        page.set(VIEW_SERVED, &label, f64::from(view.state == ViewState::Served))?;
+        page.set(VIEW_ROWS, &label, view.rows as f64)?;
+        page.set(VIEW_SIZE, &label, view.bytes as f64)?;
+        page.set(VIEW_ROWS_READ, &label, view.rows_read as f64)?;
+        page.set(VIEW_LOOKUPS, &label, view.lookups as f64)?;
+        if let Some(age) = view.age {
+            page.set(VIEW_AGE, &label, age.as_secs_f64())?;
+        }
     }
     Ok(())
 }

@@ -14,6 +14,8 @@
 
 mod admin;
 pub(crate) mod answer;
+mod clients;
+mod credentials;
 mod empty_start;
 mod end_mark;
 pub(crate) mod exceptions;
@@ -69,6 +71,7 @@ use crate::job::plan_check;
 use crate::output::console::Console;
 use crate::transfer::{self, Transfer};
 
+use self::clients::Clients;
 use self::health::Health;
 use self::host::Host;
 use self::listener::Limits;
@@ -191,6 +194,12 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: Hidden) -> Exit {
         (Some(file), Some(Arc::new(host)))
     };
     let transfer = host.clone().map(|host| Transfer::new(&arguments, host, membership.ordinal(), previous_workers));
+    if let (Some(host), Some(Ok(JobFile { serving: Some(_), .. })), Some(transfer)) = (&host, &file, &transfer)
+        && !membership.is_donor()
+        && let Err(error) = Clients::start(host, &arguments, membership.ordinal(), transfer.clone()).await
+    {
+        return refuse(&arguments, &error);
+    }
     tracing::info!(
         admin = admin_listener.as_ref().map(local),
         health = local(&health_listener),
@@ -230,9 +239,7 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: Hidden) -> Exit {
             match thread {
                 Ok(_) => {
                     let exit = wait(&host, &mut signals, &arguments).await;
-                    if let Some(group) = host.group().cloned() {
-                        let _panicked = tokio::task::spawn_blocking(move || group.leave()).await;
-                    }
+                    let _panicked = tokio::task::spawn_blocking(move || host.leave()).await;
                     exit
                 }
                 Err(error) => refuse(&arguments, &Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}"))),

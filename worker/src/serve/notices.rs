@@ -33,6 +33,8 @@ pub(crate) struct Notices {
     pub checkpoint_wait: Option<String>,
     /// By sink, the last warning of output that it has not found.
     pub missing_output: BTreeMap<String, String>,
+    /// Why views cannot be queried.
+    pub unserved_views: Vec<String>,
     /// By who waits.
     waits: BTreeMap<String, Wait>,
     /// The rows that sources have read, and when that last changed.
@@ -82,7 +84,8 @@ impl Notices {
         let waits = waits.map(|message| (Notice::CONNECTOR_WAITING, message));
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let missing = self.missing_output.values().map(|message| (Notice::OUTPUT_MISSING, message.clone()));
-        let all = held.chain(waits).chain(slots).chain(missing);
+        let unserved = self.unserved_views.iter().map(|message| (Notice::VIEW_NOT_SERVED, message.clone()));
+        let all = held.chain(waits).chain(slots).chain(missing).chain(unserved);
         let notices: Vec<_> = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
         // Deleting a job relies on the reported slots, and a job may end soon after it has missed output; so neither is delayed.
         let is_urgent = |one: &&Notice| [Notice::REPLICATION_SLOT, Notice::OUTPUT_MISSING].contains(&one.condition.as_str());

@@ -43,7 +43,8 @@ impl Membership {
         if let Some(certificates) = tls.filter(|_| workers > 1 && ordinal < workers) {
             let (addresses, own_port) = addresses(flags, ordinal, pods)?;
             let (tls, port) = (certificates.for_peers()?, flags.peer_port.unwrap_or(own_port));
-            peers.insert(Peers::new(ordinal, addresses, bind(flags, port).await?, tls)).advertise = flags.pod_ip;
+            let listener = listener::bind_std(flags.listen_address, port, "--peer-port").await?;
+            peers.insert(Peers::new(ordinal, addresses, listener, tls)).advertise = flags.pod_ip;
         }
         let (link_timeout, failover_timeout, pin) = (flags.link_timeout, flags.failover_timeout, !flags.pinning.no_pin);
         Ok(Self { ordinal, workers, peers, link_timeout, failover_timeout, pin })
@@ -80,12 +81,6 @@ impl Membership {
         host.set_group(group.clone());
         Ok(group)
     }
-}
-
-async fn bind(flags: &ServeArgs, port: u16) -> Result<std::net::TcpListener, Diagnostic> {
-    let bound = listener::bind(flags.listen_address, port).await;
-    let bound = bound.map_err(|error| error.hint("choose another port with --peer-port"))?;
-    bound.into_std().map_err(|error| Diagnostic::new(Code::PortUnavailable, format!("cannot listen on port {port}: {error}")))
 }
 
 fn invalid(message: String, hint: &str) -> Diagnostic {

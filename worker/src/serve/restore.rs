@@ -133,11 +133,20 @@ impl Found {
 }
 
 impl Starting<'_> {
+    /// The planner for a checkpoint. An order keeps the modules that it began with, even if their files change.
+    fn planner_of(&self, receipt: &Receipt, stored: &StoredCheckpoint) -> Result<Planner, Diagnostic> {
+        let planner = receipt.with_rules(&self.planner)?;
+        Ok(match stored.record() {
+            Some(record) if receipt.started.order_id == self.order.id => planner.stored_modules(record),
+            _ => planner,
+        })
+    }
+
     pub fn examine(&self, folder: &str, stored: StoredCheckpoint) -> Result<Found, Diagnostic> {
         let receipt = stored.record().map(Receipt::of).transpose()?.flatten();
         let is_same_job = match &receipt {
             Some(receipt) => {
-                let plan = receipt.with_rules(&self.planner)?.plan(self.sql);
+                let plan = self.planner_of(receipt, &stored)?.plan(self.sql);
                 plan.is_ok_and(|plan| hash_of(&[plan.identity()]) == receipt.identity)
             }
             None => {
@@ -268,7 +277,7 @@ impl Starting<'_> {
         let is_done = found.is_of(self.order) && found.is_same_job;
         // Other workers may have resumed by themselves, so an order never changes its rules.
         let planner = match &found.receipt {
-            Some(receipt) if is_done => receipt.with_rules(&self.planner)?,
+            Some(receipt) if is_done => self.planner_of(receipt, &found.stored)?,
             _ => self.planner.clone(),
         };
         let planned = self.plan(&planner, &found.stored, false)?;

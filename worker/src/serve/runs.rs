@@ -8,7 +8,7 @@ use tiderace_crds::admin::v1::StatusReply;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::remote::WorkingDirectory;
-use tiderace_engine::runtime::{Job, JobOptions, Worker};
+use tiderace_engine::runtime::{Job, JobOptions, ViewFeed, Worker};
 use tiderace_storage::{PressureOptions, PressureWorker};
 
 use super::guests::Guests;
@@ -23,6 +23,7 @@ use crate::cli::args::ServeArgs;
 use crate::job::group::{Backoff, Group, RunEnd, Seats, workers_text};
 use crate::job::job_file::JobFile;
 use crate::job::slots::Slots;
+use crate::serving::ingest;
 
 /// How often a worker that waits for its seat looks at the log.
 const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,7 +65,7 @@ pub(crate) fn run_job(
     let seat = Seat::new(group, &setup, group.ordinal, start.uid.clone());
     let output = OutputFolders::new(&plan, &start, group);
     let mut guests = Guests::new(group, &setup, &output, start.uid.clone(), &work);
-    if let Err(error) = output.check_paths(&work) {
+    if let Err(error) = output.check_paths(&work).and_then(|()| check_webhooks(group, &plan)) {
         group.refuse_guests(&error);
     }
     group.announce();
@@ -88,6 +89,13 @@ pub(crate) fn run_job(
         });
         Ok(())
     })
+}
+
+/// Acknowledged rows are only on the volume of worker 0, so no other worker may run its seat.
+fn check_webhooks(group: &Group, plan: &JobPlan) -> Result<(), Diagnostic> {
+    let Some(table) = ingest::tables(plan).pop().filter(|_| group.has_failover() && group.ordinal != 0) else { return Ok(()) };
+    Err(Diagnostic::new(Code::IngestUnavailable, format!("the log of webhook table `{table}` is on the volume of worker 0"))
+        .hint("only worker 0 takes over from others; if it is lost itself, the job waits for its pod and its volume"))
 }
 
 /// Returns how this worker has ended, and whether that holds for the rest of the epoch; `None` after a failure that the host has
@@ -116,7 +124,8 @@ fn run_own_seat(
         group.set_joined_with(&seats);
         let (options, _pressure) = seat.options(&seats);
         let worker = seat.worker(&seats);
-        let start = || join(&worker, &plan, options);
+        let feed = host.server().map(|server| server.start_run(&plan, &setup.serving)).transpose().map_err(one)?;
+        let start = || join(&worker, &plan, options, feed);
         let (end, flowed) = host.run(group, &plan.graph, start, |job, end| seat.review(job, end, &seats, mirror));
         drop(plan);
         match end {
@@ -161,9 +170,9 @@ fn wait_for_seat(host: &Host, group: &Group) -> Result<Option<Seats>, Diagnostic
 }
 
 /// Has a seat join the next run.
-pub(super) fn join(worker: &Worker, plan: &JobPlan, options: JobOptions) -> Job {
+pub(super) fn join(worker: &Worker, plan: &JobPlan, options: JobOptions, feed: Option<ViewFeed>) -> Job {
     plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
-    Job::start_tuned(Some(worker), plan.graph.clone(), options, plan.tuning)
+    Job::start_serving(Some(worker), plan.graph.clone(), options, plan.tuning, feed)
 }
 
 /// One worker's part of the job, as this process runs it: its own, or a guest's.

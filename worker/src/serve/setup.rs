@@ -13,6 +13,7 @@ use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote};
 use tiderace_engine::runtime::restore::Shape;
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint, remove_finished};
 
+use super::clients::Clients;
 use super::host::{self, Host, Planned};
 use super::ordered::{self, Repeat};
 use super::peers::Membership;
@@ -23,11 +24,10 @@ use super::{folders, owner, secrets, unordered};
 use crate::cli::args::ServeArgs;
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
-use crate::job::{checkpoints, machine, plan_check, secret_files};
+use crate::job::{checkpoints, machine, plan_check, pod_memory, secret_files};
+use crate::serving::{Resources, ingest};
 use crate::transfer::{Checkpoints, Transfer};
 
-/// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
-const STATE_MEMORY_PERCENT: u64 = 60;
 /// How often a donor checks whether it is asked to stop.
 const DONOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -140,6 +140,9 @@ pub(super) struct Setup<'a> {
     pub expects_checkpoint: bool,
     /// The local copy of this worker's checkpoints in a bucket.
     pub mirror: Option<WorkingDirectory>,
+    /// `None` without `spec.serving`.
+    pub clients: Option<Arc<Clients>>,
+    pub serving: Resources,
 }
 
 impl<'a> Setup<'a> {
@@ -166,13 +169,18 @@ impl<'a> Setup<'a> {
             hashed if hashed == cores => plan_check::plan_hash(&first, file),
             hashed => plan_check::plan_hash(&planning::plan_in_any_version(file, &given, workers, hashed).map_err(errors)?, file),
         };
-        let budget_bytes = first.settings.memory_bytes.unwrap_or_else(|| state_budget_bytes(file));
+        let budget_bytes = pod_memory::budget_bytes(&first, file, machine::memory_available_bytes());
+        let serving_bytes = if ordinal == 0 { pod_memory::serving_bytes(file, budget_bytes).map_err(one)? } else { 0 };
+        let budget_bytes = budget_bytes - serving_bytes;
         tracing::info!(job = file.name, plan_hash, cores, workers, budget_bytes, "planned");
         drop(span);
 
         let has_volume = file.allows_checkpoints && orders.order.as_ref().is_some_and(|order| order.has_volume);
         let directory = checkpoints::directory(&first, workers, has_volume);
         checkpoints::check_allowed(file, directory.as_deref()).map_err(one)?;
+        let ingest_folder =
+            ingest::folder(&arguments.work_directory).filter(|_| directory.is_some() && file.has_checkpoint_volume());
+        ingest::check_start(&first, file.serving.is_some(), ingest_folder.as_deref()).map_err(one)?;
         let bucket = directory.clone().filter(|directory| is_remote(directory));
         let order =
             orders.order.clone().or_else(|| implied_order(start, &arguments.work_directory, directory.as_deref()?, workers));
@@ -240,6 +248,8 @@ impl<'a> Setup<'a> {
             keeps_slots: directory.map(may_outlive_job),
             expects_checkpoint,
             mirror,
+            clients: host.clients().cloned(),
+            serving: Resources { memory_bytes: serving_bytes, ingest_folder },
         };
         Ok((setup, plan))
     }
@@ -331,15 +341,4 @@ fn log_resume_point(checkpoint: u64, time_us: i64, is_finished: bool) {
         let age_seconds = (host::now_ms() - time_us / 1000).max(0) / 1000;
         tracing::info!(checkpoint, age_seconds, "resuming from a checkpoint");
     }
-}
-
-/// The default state budget: a fraction of the container's memory.
-fn state_budget_bytes(file: &JobFile) -> usize {
-    let requested = file.memory.as_ref().map(tiderace_crds::MemorySize::bytes);
-    let available = machine::memory_available_bytes();
-    let least = match (requested, available) {
-        (Some(requested), Some(available)) => requested.min(available),
-        (one, other) => one.or(other).unwrap_or(JobOptions::default().memory_bytes as u64),
-    };
-    usize::try_from(least / 100 * STATE_MEMORY_PERCENT).unwrap_or(usize::MAX)
 }

@@ -8,6 +8,7 @@ use axum_server::tls_rustls::RustlsConfig;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use tiderace_cluster::{TlsConfigs, TlsProvider};
@@ -155,14 +156,7 @@ fn unusable(folder: &Path, reason: &str) -> Diagnostic {
 
 impl Files {
     fn read(folder: &Path) -> Result<Self, Diagnostic> {
-        let read = |name: &str| {
-            let path = folder.join(name);
-            match std::fs::metadata(&path) {
-                Ok(metadata) if metadata.len() > FILE_BYTES_MAX => Err(unusable(folder, &format!("{name} is too large"))),
-                Ok(_) => std::fs::read(&path).map_err(|error| unusable(folder, &format!("{name}: {error}"))),
-                Err(error) => Err(unusable(folder, &format!("{name}: {error}"))),
-            }
-        };
+        let read = |name: &str| read_file(folder, name).map_err(|reason| unusable(folder, &reason));
         Ok(Self { ca: read("ca.crt")?, certificate: read("tls.crt")?, key: read("tls.key")? })
     }
 
@@ -183,22 +177,38 @@ impl Files {
         if roots.is_empty() {
             return Err("ca.crt contains no certificate".to_owned());
         }
-        let chain: Vec<_> =
-            CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<_, _>>().map_err(|e| format!("tls.crt: {e}"))?;
-        if chain.is_empty() {
-            return Err("tls.crt contains no certificate".to_owned());
-        }
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_| "tls.key contains no valid private key".to_owned())?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-            .build()
-            .map_err(|error| format!("ca.crt: {error}"))?;
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)
-            .map_err(|error| format!("tls.crt and tls.key: {error}"))?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        server_config(&self.certificate, &self.key, verifier.map_err(|error| format!("ca.crt: {error}"))?)
     }
+}
+
+/// Reads a file of a mounted Secret.
+pub(super) fn read_file(folder: &Path, name: &str) -> Result<Vec<u8>, String> {
+    let path = folder.join(name);
+    if std::fs::metadata(&path).is_ok_and(|metadata| metadata.len() > FILE_BYTES_MAX) {
+        return Err(format!("{name} is too large"));
+    }
+    std::fs::read(&path).map_err(|error| format!("{name}: {error}"))
+}
+
+/// An HTTPS server's configuration from the contents of `tls.crt` and `tls.key`.
+pub(super) fn server_config(
+    certificate: &[u8],
+    key: &[u8],
+    clients: Arc<dyn ClientCertVerifier>,
+) -> Result<Arc<ServerConfig>, String> {
+    let chain: Vec<_> =
+        CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>().map_err(|e| format!("tls.crt: {e}"))?;
+    if chain.is_empty() {
+        return Err("tls.crt contains no certificate".to_owned());
+    }
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key contains no valid private key".to_owned())?;
+    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_client_cert_verifier(clients)
+        .with_single_cert(chain, key)
+        .map_err(|error| format!("tls.crt and tls.key: {error}"))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
 }

@@ -3,14 +3,11 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use tiderace_console::CpuLimit;
 use tiderace_engine::runtime::{Job, JobProgress, NodeKind};
 
 use crate::output::progress::silence_text;
 
-/// A core is the bottleneck when it works for more than this share of its time.
-const BUSY_SHARE: f64 = 0.85;
-/// A core has time to spare below this share.
-const SPARE_SHARE: f64 = 0.5;
 /// A shorter queue is just rows in flight, not a backlog.
 const BACKLOG_BYTES: u64 = 128 << 10;
 
@@ -120,11 +117,8 @@ impl Sample {
         if self.cores.iter().zip(&before.cores).any(|(now, then)| now.pages_read > then.pages_read) {
             return "state on disk (more --memory helps)".to_owned();
         }
-        let shares = self.busy_shares(before);
-        match shares.iter().position(|share| *share > BUSY_SHARE) {
-            Some(core) if shares.iter().any(|share| *share < SPARE_SHARE) => {
-                return format!("core {core} (it has most of the keys or splits)");
-            }
+        match CpuLimit::of(&self.busy_shares(before)) {
+            Some(limit) if limit.is_skewed => return format!("core {} (it has most of the keys or splits)", limit.core),
             Some(_) => return "CPU".to_owned(),
             None => {}
         }

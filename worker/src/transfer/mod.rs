@@ -15,6 +15,7 @@ mod gather;
 mod peers;
 mod pins;
 mod routes;
+mod samples;
 mod snapshots;
 mod start;
 mod wait;

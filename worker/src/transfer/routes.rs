@@ -36,6 +36,7 @@ use crate::serve::listener::Caller;
 
 pub(super) const DECISION: &str = "/v1/transfer/decision";
 pub(super) const FINISHED: &str = "/v1/transfer/finished";
+pub(super) const SAMPLES: &str = "/v1/transfer/samples";
 pub(super) const VOLUMES: &str = "/v1/transfer/volumes";
 /// Served by `snapshot-serve`.
 pub(super) const SAVEPOINT: &str = "/v1/savepoint";
@@ -65,6 +66,7 @@ pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
     let of_workers = Router::new()
         .route(DECISION, get(decision))
         .route(FINISHED, get(finished))
+        .route(SAMPLES, post(samples))
         .route(VOLUMES, get(volumes))
         .route(&volume("{folder}"), post(select))
         .route(&volume("{folder}/files/{*path}"), get(volume_file))
@@ -162,6 +164,11 @@ async fn decision(State(transfer): Shared) -> Answer {
 
 async fn finished(State(transfer): Shared) -> Answer {
     json(move || Ok(transfer.has_finished())).await
+}
+
+async fn samples(State(transfer): Shared, body: Body) -> Answer {
+    transfer.record_samples(answer::body(body)?);
+    Ok(answer::json(StatusCode::OK, &()))
 }
 
 async fn volumes(State(transfer): Shared) -> Answer {

@@ -4,13 +4,14 @@ use std::io::{self, BufReader};
 use std::net::TcpListener;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tiderace_cluster::{Config, Peers};
+use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Edition, JobPlan, PlanVersion};
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint};
@@ -28,6 +29,7 @@ use crate::job::slots::Slots;
 use crate::output::events::Events;
 use crate::output::progress::Silences;
 use crate::run;
+use crate::serving::{self, Sampler, Server};
 
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
 pub(crate) const COMMAND: &str = "run-worker";
@@ -56,6 +58,10 @@ struct Child {
     signals: Option<Receiver<u8>>,
     /// It has received SIGTERM, and ends as a pod does: the others wait for its successor.
     is_terminating: bool,
+    /// Set on worker 0 of a job that listens.
+    server: Arc<OnceLock<Server>>,
+    sampler: Sampler,
+    secrets: Secrets,
 }
 
 /// Runs one worker until its parent closes the socket.
@@ -71,7 +77,9 @@ pub(crate) fn main() -> Exit {
             return Exit::Usage;
         }
     };
-    match child.run() {
+    let ended = child.run();
+    child.server.get().into_iter().for_each(Server::close);
+    match ended {
         Ok(()) => Exit::Success,
         // Only a new process can go on; the parent starts one.
         Err(error) if error.code == Code::RunInterrupted => Exit::Failed,
@@ -89,15 +97,28 @@ impl Child {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut reader = BufReader::new(socket.try_clone()?);
         let assignment = messages::receive(&mut reader)?;
-        let orders = Arc::<Orders>::default();
-        let received = orders.clone();
+        let (orders, server) = (Arc::<Orders>::default(), Arc::<OnceLock<Server>>::default());
+        let (received, recipient) = (orders.clone(), server.clone());
         std::thread::Builder::new().name("orders".to_owned()).spawn(move || {
-            while let Ok(Order::Stop) = messages::receive(&mut reader) {
-                received.stop.store(true, Ordering::Relaxed);
+            while let Ok(order) = messages::receive(&mut reader) {
+                match (order, recipient.get()) {
+                    (Order::Stop, _) => received.stop.store(true, Ordering::Relaxed),
+                    (Order::Samples(samples), Some(server)) => samples.into_iter().for_each(|sample| server.record(sample)),
+                    (Order::Samples(_), None) => {}
+                }
             }
             received.exit.store(true, Ordering::Relaxed);
         })?;
-        Ok(Self { socket, assignment, orders, signals, is_terminating: false })
+        Ok(Self {
+            socket,
+            assignment,
+            orders,
+            signals,
+            is_terminating: false,
+            server,
+            sampler: Sampler::default(),
+            secrets: Secrets::default(),
+        })
     }
 
     fn report(&self, report: &Report) {
@@ -127,6 +148,8 @@ impl Child {
         let secrets = job.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default().of_job(&job.sql);
         let given = Given { variables: job.variables.clone(), settings: job.settings.clone(), secrets };
         let events = Events::collect(given.secrets.clone());
+        self.secrets = given.secrets.clone();
+        self.listen()?;
         let all_cores = job.addresses.len() * job.cores;
         let planner = planning::planner(&file, &given, all_cores)
             .collect_results(job.collects_results)
@@ -160,21 +183,29 @@ impl Child {
             max_parallelism: job.max_parallelism,
             ..JobOptions::default()
         };
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut finished) = (Backoff::default(), None);
         let (end, notes) = loop {
             if self.is_asked_to_end() {
                 break (End::Idle, Vec::new());
             }
             plan.views.values().for_each(|view| view.set_keeps_final_rows(job.exports_views));
-            let run = Job::start_tuned(Some(&worker), plan.graph.clone(), options.clone(), plan.tuning);
+            let feed =
+                self.server.get().zip(job.listen.as_ref()).map(|(server, listen)| server.start_run(&plan, &listen.resources));
+            let run = Job::start_serving(Some(&worker), plan.graph.clone(), options.clone(), plan.tuning, feed.transpose()?);
             let (flowed, mut notes) = self.watch(&group, &plan, &run, &events);
             let end = group.end_of(&run, || self.is_asked_to_end());
+            if let Some(server) = self.server.get().filter(|_| !matches!(end, RunEnd::Finished)) {
+                server.end_run();
+            }
             self.report_progress(&group, &plan, &run);
             events.take().into_iter().for_each(|note| self.report(&Report::Note(note)));
             notes.extend(connectors::at_end(&run.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)));
             notes.extend(Slots::of(&plan.graph).taken().iter().map(|(_, slot)| run::slot_note(slot, &given)));
             match end {
-                RunEnd::Finished => break (End::Finished, notes),
+                RunEnd::Finished => {
+                    finished = job.listen.is_some().then_some(run);
+                    break (End::Finished, notes);
+                }
                 RunEnd::Ordered(_) => break (End::Stopped, notes),
                 RunEnd::Stopped { interruption: Some(_) } if !flowed.is_zero() => break (End::Interrupted, notes),
                 // Before rows flow, the first worker to stop interrupts the others.
@@ -184,6 +215,9 @@ impl Child {
                     return Err(run.refused_record().map_or(error.clone(), |record| record.told_with(error)));
                 }
                 RunEnd::Interrupted(reason) => {
+                    if let Some(server) = self.server.get() {
+                        server.record_interruption(self.secrets.redact(&reason));
+                    }
                     self.report(&Report::NextRun);
                     self.pause(backoff.after(flowed), &reason);
                 }
@@ -195,6 +229,10 @@ impl Child {
             let has_views = job.exports_views && end >= End::Stopped && results::export_views(&plan, &own)?;
             self.report(&Report::Ended { end, has_views, notes });
             while !self.must_exit() {
+                if let Some(run) = &finished {
+                    self.report_sample(&group, run);
+                    events.take().into_iter().for_each(|note| self.report(&Report::Note(note)));
+                }
                 std::thread::sleep(POLL_INTERVAL);
             }
         } else if !self.must_exit() {
@@ -202,6 +240,15 @@ impl Child {
         }
         // The group ends with the parent, so there is nothing for its node to finish.
         std::mem::forget((group, worker));
+        Ok(())
+    }
+
+    fn listen(&self) -> Result<()> {
+        let job = &self.assignment;
+        let Some(mut listen) = job.listen.clone().filter(|_| job.ordinal == 0) else { return Ok(()) };
+        let server = listen.open(&job.name, job.addresses.len())?;
+        self.server.get_or_init(|| server);
+        self.report(&Report::Listening(listen.ports));
         Ok(())
     }
 
@@ -257,7 +304,15 @@ impl Child {
         (opened.map_or(Duration::ZERO, |since| since.elapsed()), if has_ordered { silences.at_end() } else { Vec::new() })
     }
 
-    fn report_progress(&self, group: &Group, plan: &JobPlan, job: &Job) {
+    fn report_sample(&mut self, group: &Group, job: &Job) {
+        if self.assignment.listen.is_some() && self.sampler.is_due(job) {
+            let sample = serving::sample(self.assignment.ordinal, Some(job), Some(&group.status()));
+            self.report(&Report::Sample(serving::redacted(sample, |text| self.secrets.redact(text))));
+        }
+    }
+
+    fn report_progress(&mut self, group: &Group, plan: &JobPlan, job: &Job) {
+        self.report_sample(group, job);
         let progress = job.progress();
         let mut counts = Counts::of(job, &progress);
         counts.checkpoint = group.state().complete;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tiderace_console::Sample;
 use tiderace_engine::error::{Code, Diagnostic, Span};
 use tiderace_engine::operators::{LastRejected, Watermark};
 use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
@@ -15,6 +16,7 @@ use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
 use super::certificates::Pem;
 use crate::job::job_file::JOB_BYTES_MAX;
 use crate::output::progress::silence_text;
+use crate::serving::local::Listen;
 
 /// Fits the largest job, with every character escaped.
 const MESSAGE_BYTES_MAX: u64 = 8 * JOB_BYTES_MAX;
@@ -50,6 +52,7 @@ pub(super) struct Assignment {
     pub plan_version: u32,
     pub is_first_edition: bool,
     pub reopens_finished: bool,
+    pub listen: Option<Listen>,
 }
 
 /// A later message to a worker. Closing the socket ends the worker.
@@ -57,6 +60,8 @@ pub(super) struct Assignment {
 pub(super) enum Order {
     /// Stop the job at a last checkpoint.
     Stop,
+    /// For the console of worker 0.
+    Samples(Vec<Sample>),
 }
 
 /// A message from a worker.
@@ -66,6 +71,10 @@ pub(super) enum Report {
     Progress(Counts),
     /// The last counts were those of a run that is over; the next begins at zero.
     NextRun,
+    /// Worker 0 has opened these ports.
+    Listening([u16; 2]),
+    /// For the console.
+    Sample(Sample),
     /// For the user.
     Note(String),
     /// The job has ended. The worker stays, as another may still need it for a quorum.

@@ -47,6 +47,7 @@ use crate::output::progress::{bytes, counted, grouped};
 use crate::output::report::Located;
 use crate::output::summary::{Ending, Summary};
 use crate::run::{self, Screen, Totals};
+use crate::serving::local::{FINISHED_NOTE, Listen};
 use crate::top::{self, Sample, Socket};
 
 /// How often the progress is updated.
@@ -66,11 +67,14 @@ struct Launch<'a> {
     restore: Restore,
     /// The checkpoint directory, if the user has named none. It is removed unless the job starts.
     temporary: Option<TempDir>,
+    listen: Option<Listen>,
 }
 
 /// How the job ended, for the parent.
 enum Outcome {
     Ended(End),
+    /// It has finished, its results were shown with this exit status, and it was served until a signal.
+    Served(Exit),
     /// By a second signal.
     Aborted(u8),
     Failed(Diagnostic),
@@ -136,7 +140,8 @@ impl<'a> Launch<'a> {
         let query = |sql: &String| ViewQuery::plan(&plan.views, plan.settings.zone, sql);
         let queries =
             arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
-        Ok(Self { console, file, given, plan, queries, shape, restore, temporary })
+        let listen = Listen::decide(&arguments.serving, &plan, temporary.is_none().then(|| restore.directory()))?;
+        Ok(Self { console, file, given, plan, queries, shape, restore, temporary, listen })
     }
 
     fn run(&mut self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
@@ -155,7 +160,7 @@ impl<'a> Launch<'a> {
         directory.write()?;
         let (target, prepared) = self.prepare(arguments)?;
         if let Some(stored) = self.restore.stored() {
-            console.info(&run::resume_note(stored, &prepared, !self.queries.is_empty()));
+            console.info(&run::resume_note(stored, &prepared, !self.queries.is_empty() || self.listen.is_some()));
         }
         let mut supervisor = Supervisor::start(self.assignment(arguments, &directory, &prepared)?, &self.plan.graph)?;
         let is_temporary = self.temporary.take().map(TempDir::keep).is_some();
@@ -163,8 +168,15 @@ impl<'a> Launch<'a> {
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, signals.as_ref(), resumed);
         let progress = supervisor.progress();
+        if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, &signals)
+            && self.listen.is_some()
+            && !supervisor.is_stopping
+        {
+            let (exit, _) = self.conclude(outcome, &supervisor, &directory);
+            outcome = self.linger(&mut supervisor, signals).map_or_else(Outcome::Failed, |()| Outcome::Served(exit));
+        }
         if let Some(other) = dismiss(&mut supervisor, &outcome, signals.as_ref())
-            && matches!(outcome, Outcome::Ended(_))
+            && matches!(outcome, Outcome::Ended(_) | Outcome::Served(_))
         {
             outcome = other;
         }
@@ -235,7 +247,8 @@ impl<'a> Launch<'a> {
             record: self.restore.migration.record.clone(),
             plan_version: self.plan.version().number(),
             is_first_edition: self.plan.edition() == Edition::First,
-            reopens_finished: prepared.reopens_finished,
+            reopens_finished: prepared.reopens_finished || self.listen.is_some(),
+            listen: self.listen.clone(),
         })
     }
 
@@ -274,6 +287,7 @@ impl<'a> Launch<'a> {
         // The job runs even if the socket can't be opened.
         let socket = Socket::open().ok().map(|socket| socket.with_directory(Some(&directory.path)));
         let mut sampled = (Instant::now(), sample(workers));
+        let mut is_announced = false;
         loop {
             let notes = workers.poll(POLL_INTERVAL);
             match notes
@@ -281,6 +295,10 @@ impl<'a> Launch<'a> {
             {
                 Ok(notes) => notes.iter().for_each(|note| screen.say(console, note)),
                 Err(error) => return Outcome::Failed(error),
+            }
+            if let Some((listen, is_running)) = workers.listening().filter(|_| !is_announced) {
+                screen.print(console, &listen.announcement(&self.file.name, &self.plan, is_running, console.style.format));
+                is_announced = true;
             }
             if let Some(end) = workers.end() {
                 return Outcome::Ended(end);
@@ -316,6 +334,15 @@ impl<'a> Launch<'a> {
         }
     }
 
+    /// Keeps the workers of a finished job until a signal arrives.
+    fn linger(&self, workers: &mut Supervisor, signals: &Receiver<u8>) -> Result<(), Diagnostic> {
+        self.console.info(FINISHED_NOTE);
+        while signals.try_recv().is_err() {
+            workers.poll_finished(POLL_INTERVAL)?.iter().for_each(|note| self.console.info(note));
+        }
+        Ok(())
+    }
+
     /// Shows the results or the error.
     fn conclude(&self, outcome: Outcome, supervisor: &Supervisor, directory: &Directory) -> (Exit, Ending) {
         let fail = |error| {
@@ -329,6 +356,7 @@ impl<'a> Launch<'a> {
         };
         match outcome {
             Outcome::Ended(End::Finished) => (show(), Ending::Finished),
+            Outcome::Served(exit) => (exit, Ending::Finished),
             Outcome::Ended(End::Stopped) => (show(), Ending::Stopped),
             Outcome::Ended(End::Idle) => (Exit::Success, Ending::Stopped),
             Outcome::Ended(End::Interrupted) => {

@@ -70,9 +70,9 @@ impl Process {
         self.child.id()
     }
 
-    pub fn stop(&self) {
+    pub fn send(&self, order: &Order) {
         // If it has died, that is an event of its own.
-        let _died = messages::send(&self.socket, &Order::Stop);
+        let _died = messages::send(&self.socket, order);
     }
 
     /// Asks it to exit at once.

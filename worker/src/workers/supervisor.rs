@@ -1,6 +1,6 @@
 //! Starts the workers, restarts those that die, and adds up their progress.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -8,16 +8,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tiderace_console::Sample;
 use tiderace_engine::connect::ConnectorStatus;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::Epoch;
 use tiderace_engine::runtime::graph::{Graph, NodeSpec, Role};
 use tiderace_engine::runtime::{CoreProgress, JobProgress, NodeKind, NodeProgress};
 
-use super::messages::{Assignment, Counts, End, Report};
+use super::messages::{Assignment, Counts, End, Order, Report};
 use super::process::{Event, Process};
 use crate::job::connectors::ConnectorReport;
 use crate::job::counters;
+use crate::serving::local::{ANNOUNCE_AFTER, Listen};
 
 /// How often workers are restarted without a new checkpoint in between, and in all.
 const RESTARTS_WITHOUT_CHECKPOINT_MAX: u32 = 10;
@@ -67,6 +69,9 @@ pub(super) struct Supervisor {
     recent_notes: VecDeque<(String, Instant)>,
     /// What the workers have to say at the end.
     pub last_notes: Vec<String>,
+    /// The newest of each worker that worker 0 has yet to get.
+    samples: BTreeMap<usize, Sample>,
+    is_listening: bool,
 }
 
 impl Supervisor {
@@ -94,6 +99,8 @@ impl Supervisor {
             notes: Vec::new(),
             recent_notes: VecDeque::new(),
             last_notes: Vec::new(),
+            samples: BTreeMap::new(),
+            is_listening: false,
         };
         (0..this.workers.len()).try_for_each(|ordinal| this.spawn(ordinal))?;
         Ok(this)
@@ -120,7 +127,7 @@ impl Supervisor {
     /// Stops the job at a last checkpoint. Workers that die from now on are not restarted.
     pub fn stop(&mut self) {
         self.is_stopping = true;
-        self.workers.iter().filter_map(|worker| worker.process.as_ref()).for_each(Process::stop);
+        self.workers.iter().filter_map(|worker| worker.process.as_ref()).for_each(|process| process.send(&Order::Stop));
     }
 
     /// Handles events for `time`, or until the job has ended. Returns notes for the user.
@@ -138,6 +145,28 @@ impl Supervisor {
         }
         self.abandon_stragglers();
         Ok(std::mem::take(&mut self.notes))
+    }
+
+    /// Like [`Self::poll`], for a job that has finished and is still served. Handles at most one event.
+    pub fn poll_finished(&mut self, time: Duration) -> Result<Vec<String>> {
+        match self.events.recv_timeout(time) {
+            Ok(Event::Report(ordinal, report)) => self.record(ordinal, report)?,
+            Ok(Event::Closed(ordinal)) => self.workers[ordinal].process = None,
+            Ok(Event::OutputFailed(error)) => return Err(output_failed(&error)),
+            Err(_) => {}
+        }
+        if self.workers[0].process.is_none() {
+            return Err(Diagnostic::new(Code::RunInterrupted, "worker 0, which served the job's views, has exited")
+                .hint("resume the job: the views are restored from its last checkpoint"));
+        }
+        Ok(std::mem::take(&mut self.notes))
+    }
+
+    /// How worker 0 listens and whether the job runs, once it is time to tell the user.
+    pub fn listening(&self) -> Option<(&Listen, bool)> {
+        let is_running = self.workers[0].counts.is_open || self.end() == Some(End::Finished);
+        let is_due = self.is_listening && (is_running || self.started.elapsed() >= ANNOUNCE_AFTER);
+        self.assignment.listen.as_ref().filter(|_| is_due).map(|listen| (listen, is_running))
     }
 
     /// No last checkpoint can follow once a worker has ended without one, so a paused worker must not hold up the stop.
@@ -168,6 +197,18 @@ impl Supervisor {
             Report::NextRun => {
                 self.was_interrupted = true;
                 self.close_run(ordinal);
+            }
+            Report::Listening(ports) => {
+                // Its successors open the same ones.
+                self.assignment.listen.iter_mut().for_each(|listen| listen.ports = ports);
+                self.is_listening = true;
+            }
+            Report::Sample(sample) => {
+                self.samples.insert(ordinal, sample);
+                // Worker 0 has just shown that it is alive. One that is paused would block the parent.
+                if let Some(process) = self.workers[0].process.as_ref().filter(|_| ordinal == 0) {
+                    process.send(&Order::Samples(std::mem::take(&mut self.samples).into_values().collect()));
+                }
             }
             Report::Note(text) => {
                 self.recent_notes.retain(|(_, at)| at.elapsed() < NOTE_INTERVAL);

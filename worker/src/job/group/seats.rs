@@ -141,7 +141,7 @@ impl Group {
 
     /// Never takes guests, because of this error.
     pub fn refuse_guests(&self, error: &Diagnostic) {
-        tracing::warn!(code = %error.code, hint = error.hint.as_deref(), "no worker can take over from another: {}", error.message);
+        tracing::warn!(code = %error.code, hint = error.hint.as_deref(), "this worker cannot take over from another: {}", error.message);
         if let Some(mut hosting) = self.hosting() {
             hosting.refusal = Some(error.clone());
         }

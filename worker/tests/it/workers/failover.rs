@@ -190,7 +190,7 @@ fn a_job_that_writes_to_its_own_volumes_says_that_it_has_no_failover() {
     ));
     pods.start_all();
     pods.await_state("Running");
-    assert!(pods.all().all(|worker| pods.log(worker).contains("no worker can take over from another: sink `o`")));
+    assert!(pods.all().all(|worker| pods.log(worker).contains("cannot take over from another: sink `o`")));
     assert!(pods.status(0)["cluster"]["takeoverObstacle"].as_str().unwrap().contains("each worker's own"));
     pods.terminate_all();
 }

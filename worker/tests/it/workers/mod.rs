@@ -14,7 +14,7 @@ mod local;
 #[cfg(feature = "mongodb")]
 mod mongodb;
 mod orders;
-mod pods;
+pub(crate) mod pods;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
@@ -34,12 +34,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::tiderace_with;
 
 /// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(180);
 const FAST_CHECKPOINTS: &str = "SET 'engine.tick' = '20 ms'; SET 'checkpoint.interval' = '100 ms';\n";
 
 /// Polls until `check` succeeds. Its last error explains a timeout.
 #[track_caller]
-fn until<T, E: Debug>(what: &str, mut check: impl FnMut() -> Result<T, E>) -> T {
+pub(crate) fn until<T, E: Debug>(what: &str, mut check: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match check() {
@@ -51,7 +51,7 @@ fn until<T, E: Debug>(what: &str, mut check: impl FnMut() -> Result<T, E>) -> T 
 }
 
 /// For [`until`]: `seen` is shown if the condition never holds.
-fn holds<T>(condition: bool, seen: T) -> Result<(), T> {
+pub(crate) fn holds<T>(condition: bool, seen: T) -> Result<(), T> {
     if condition { Ok(()) } else { Err(seen) }
 }
 
@@ -62,7 +62,7 @@ fn next_port_slot() -> u16 {
     ((std::process::id() + NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed)) % 1000) as u16
 }
 
-fn signal(process: u32, signal: Signal) {
+pub(crate) fn signal(process: u32, signal: Signal) {
     kill_process(Pid::from_raw(process as i32).unwrap(), signal).unwrap();
 }
 

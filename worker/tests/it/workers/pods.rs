@@ -19,6 +19,8 @@ use super::{PATIENCE, holds, signal, until};
 const PEER_PORT: u16 = 18444;
 const ADMIN_PORT: u16 = 18443;
 const HEALTH_PORT: u16 = 18080;
+pub const SQL_PORT: u16 = 18432;
+pub const HTTPS_PORT: u16 = 18445;
 
 /// The pods of one job. Each has a loopback address of its own, so that all can use the same ports.
 pub struct Pods {
@@ -34,6 +36,8 @@ pub struct Pods {
     pub cores: usize,
     /// How many of the last pods are not workers.
     pub donors: usize,
+    /// Further fields of the manifest's spec.
+    pub spec: Value,
 }
 
 impl Pods {
@@ -45,7 +49,7 @@ impl Pods {
         std::fs::create_dir(folder.path().join("tls")).unwrap();
         let operator = issue_certificates(&folder.path().join("tls"), &host);
         let processes = (0..workers).map(|_| None).collect();
-        Self { folder, host, operator, processes, epoch: 1, environment: Vec::new(), cores: 1, donors: 0 }
+        Self { folder, host, operator, processes, epoch: 1, environment: Vec::new(), cores: 1, donors: 0, spec: json!({}) }
     }
 
     /// Replaces the CA and all certificates.
@@ -77,7 +81,11 @@ impl Pods {
     }
 
     pub fn admin_address(&self, worker: usize) -> String {
-        format!("{}{worker}:{ADMIN_PORT}", self.host)
+        self.address(worker, ADMIN_PORT)
+    }
+
+    pub fn address(&self, worker: usize, port: u16) -> String {
+        format!("{}{worker}:{port}", self.host)
     }
 
     pub fn set_job(&self, sql: &str) {
@@ -85,10 +93,11 @@ impl Pods {
     }
 
     pub fn set_job_of(&self, worker: usize, sql: &str) {
-        let job = json!({
+        let mut job = json!({
             "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "orders"},
             "spec": {"sql": {"inline": sql}, "resources": {"cpu": self.cores}, "replicas": self.workers()},
         });
+        job["spec"].as_object_mut().unwrap().extend(self.spec.as_object().unwrap().clone());
         std::fs::create_dir_all(self.path(worker, "job")).unwrap();
         std::fs::write(self.path(worker, "job/job.yaml"), job.to_string()).unwrap();
     }
@@ -102,6 +111,7 @@ impl Pods {
             .args(["--work-directory=work", "--termination-log=termination", "--job-uid=uid", "--drain-seconds=120"])
             .arg(format!("--listen-address={}{worker}", self.host))
             .args([format!("--admin-port={ADMIN_PORT}"), format!("--health-port={HEALTH_PORT}")])
+            .args(["--serving-directory=../serving", &format!("--sql-port={SQL_PORT}"), &format!("--https-port={HTTPS_PORT}")])
             .args([format!("--deploy-epoch={}", self.epoch), format!("--workers={}", self.workers())])
             .arg(format!("--peers={}{{ordinal}}:{PEER_PORT}", self.host))
             .env("TIDERACE_POD_NAME", format!("orders-{worker}"))
@@ -156,7 +166,7 @@ impl Pods {
     }
 
     fn connect(&self, worker: usize, port: u16) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(format!("{}{worker}:{port}", self.host))?;
+        let stream = TcpStream::connect(self.address(worker, port))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Ok(stream)
     }

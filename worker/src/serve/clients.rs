@@ -1,0 +1,139 @@
+//! A pod's part in `spec.serving`: worker 0 opens the ports, and every worker sends it samples for the console.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tiderace_console::{SAMPLE_INTERVAL, Sample};
+use tiderace_crds::admin::RoleEntry;
+use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::runtime::Job;
+use tiderace_views::{ViewState, ViewStatus};
+
+use super::credentials::Credentials;
+use super::host::Host;
+use super::listener;
+use crate::cli::args::ServeArgs;
+use crate::job::group::RunEnd;
+use crate::serving::{self, Listeners, Server};
+use crate::transfer::Transfer;
+
+/// Where the samples of a seat come from.
+enum Watched {
+    Run(Weak<Job>),
+    /// The last one of a job that has finished.
+    Finished(Box<Sample>),
+}
+
+pub(crate) struct Clients {
+    ordinal: usize,
+    /// Only worker 0 has one.
+    pub server: Option<Server>,
+    /// This worker's seat, and its guests.
+    seats: Mutex<BTreeMap<usize, Watched>>,
+    is_reload_failing: AtomicBool,
+}
+
+impl std::fmt::Debug for Clients {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Clients").field("ordinal", &self.ordinal).finish_non_exhaustive()
+    }
+}
+
+impl Clients {
+    /// Starts serving for the rest of the process's life.
+    pub(super) async fn start(host: &Arc<Host>, flags: &ServeArgs, ordinal: usize, transfer: Arc<Transfer>) -> Result<()> {
+        let (server, credentials) = if ordinal == 0 { Some(open(host, flags).await?) } else { None }.unzip();
+        let this = Arc::new(Self { ordinal, server, seats: Mutex::default(), is_reload_failing: AtomicBool::new(false) });
+        host.set_clients(this.clone());
+        let host = host.clone();
+        let thread =
+            std::thread::Builder::new().name("samples".to_owned()).spawn(move || match this.server.as_ref().zip(credentials) {
+                Some((server, credentials)) => this.maintain(&host, server, credentials),
+                None => transfer.send_samples(|| this.samples(&host)),
+            });
+        thread.map(drop).map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))
+    }
+
+    fn maintain(&self, host: &Host, server: &Server, mut credentials: Credentials) {
+        loop {
+            self.is_reload_failing.store(!credentials.reload(), Ordering::Relaxed);
+            self.samples(host).into_iter().for_each(|sample| server.record(sample));
+            if let Some(views) = server.views() {
+                host.set_unserved_views(unserved(&views, &credentials.roles));
+            }
+            std::thread::sleep(SAMPLE_INTERVAL);
+        }
+    }
+
+    pub fn is_reload_failing(&self) -> bool {
+        self.is_reload_failing.load(Ordering::Relaxed)
+    }
+
+    fn seats(&self) -> MutexGuard<'_, BTreeMap<usize, Watched>> {
+        self.seats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Samples a seat's run for as long as it exists.
+    pub fn watch(&self, seat: usize, job: &Arc<Job>) {
+        self.seats().insert(seat, Watched::Run(Arc::downgrade(job)));
+    }
+
+    /// Ends this worker's own run. A finished job stays readable.
+    pub fn end_run(&self, host: &Host, job: &Job, end: &RunEnd) {
+        if matches!(end, RunEnd::Finished) {
+            self.seats().insert(self.ordinal, Watched::Finished(Box::new(serving::sample(self.ordinal, Some(job), None))));
+        } else if let Some(server) = &self.server {
+            server.end_run();
+            if let RunEnd::Interrupted(reason) = end {
+                server.record_interruption(host.redact(reason));
+            }
+        }
+    }
+
+    fn samples(&self, host: &Host) -> Vec<Sample> {
+        let raft = host.group().map(|group| group.status());
+        let of_seat = |(seat, watched): (&usize, &Watched)| match watched {
+            Watched::Run(job) => {
+                Some(serving::sample(*seat, Some(&*job.upgrade()?), raft.as_ref().filter(|_| *seat == self.ordinal)))
+            }
+            Watched::Finished(sample) => Some(Sample::clone(sample)),
+        };
+        let mut samples: Vec<Sample> = self.seats().iter().filter_map(of_seat).collect();
+        if samples.iter().all(|sample| sample.worker != self.ordinal) {
+            let warnings = host.standing_still().into_iter().collect();
+            samples.push(Sample { warnings, ..serving::sample(self.ordinal, None, raft.as_ref()) });
+        }
+        samples.into_iter().map(|sample| serving::redacted(sample, |text| host.redact(text))).collect()
+    }
+}
+
+async fn open(host: &Host, flags: &ServeArgs) -> Result<(Server, Credentials)> {
+    let credentials = Credentials::load(&flags.serving.serving_directory)?;
+    let sql = listener::bind_std(flags.listen_address, flags.serving.sql_port, "--sql-port").await?;
+    let http = listener::bind_std(flags.listen_address, flags.serving.https_port, "--https-port").await?;
+    let address = |listener: &std::net::TcpListener| listener.local_addr().ok().map(|address| address.to_string());
+    tracing::info!(sql = address(&sql), https = address(&http), roles = credentials.roles.len(), "listening for clients");
+    let listeners = Listeners { sql, http, tls: Some(credentials.tls.clone()) };
+    Ok((Server::open(host.job(), flags.workers.into(), listeners, credentials.access.clone())?, credentials))
+}
+
+/// One message for each view that has stopped being served, and for each grant of a view that the job doesn't have.
+fn unserved(views: &[ViewStatus], roles: &[RoleEntry]) -> Vec<String> {
+    let stopped = views.iter().filter_map(|view| {
+        let ViewState::Stopped(error) = &view.state else { return None };
+        Some(format!(
+            "{}: {}{}",
+            error.code,
+            error.message,
+            error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default()
+        ))
+    });
+    let grants = roles.iter().flat_map(|role| role.select.iter().map(move |name| (&role.name, name)));
+    let unknown = grants.filter(|(_, name)| *name != "*" && views.iter().all(|view| view.name != **name));
+    stopped
+        .chain(
+            unknown.map(|(role, name)| format!("role {role} may select `{name}`, which is not a materialized view of the job")),
+        )
+        .collect()
+}

@@ -1,0 +1,38 @@
+//! What a host knows of `spec.serving`.
+
+use std::sync::Arc;
+
+use tiderace_engine::error::{Code, Diagnostic};
+
+use super::{Clients, Host, lock};
+use crate::serving::Server;
+
+impl Host {
+    pub fn set_clients(&self, clients: Arc<Clients>) {
+        self.clients.get_or_init(|| clients);
+    }
+
+    pub fn clients(&self) -> Option<&Arc<Clients>> {
+        self.clients.get()
+    }
+
+    /// Only worker 0 has one.
+    pub fn server(&self) -> Option<&Server> {
+        self.clients()?.server.as_ref()
+    }
+
+    /// Shows the console why earlier processes have failed. The stored messages may quote a row, so it gets the code's title.
+    pub(super) fn show_earlier_failures(&self) {
+        let Some(server) = self.server() else { return };
+        for failure in self.exceptions(i64::MIN).exceptions.into_iter().filter(|one| one.operator.is_none()) {
+            let Some(code) = Code::ALL.iter().copied().find(|code| code.to_string() == failure.problem.code) else { continue };
+            let message = format!("{}, before worker 0 restarted; `kubectl logs --previous` has the details", code.title());
+            server.record_failure(failure.at_ms, &Diagnostic { code, message, hint: failure.problem.hint, span: None });
+        }
+    }
+
+    /// Sets the messages of the condition `ViewNotServed`.
+    pub fn set_unserved_views(&self, messages: Vec<String>) {
+        lock(&self.facts).notices.unserved_views = messages;
+    }
+}

@@ -1,0 +1,97 @@
+//! `run --listen`: two ports on loopback, and one role that may do everything.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::time::Duration;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tiderace_access::{Access, Role, random_password};
+use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::plan::JobPlan;
+
+use super::{Listeners, Resources, Server, ingest};
+use crate::cli::args::LogFormat;
+use crate::cli::serving::ListenArgs;
+use crate::job::machine;
+
+const ROLE: &str = "tiderace";
+/// Not a flag, because other users can read a command line.
+const PASSWORD_VARIABLE: &str = "TIDERACE_PASSWORD";
+/// If the machine's memory is unknown.
+const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
+const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// The addresses are printed once they work; or after this time, since the console shows what a start is waiting for.
+pub(crate) const ANNOUNCE_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const FINISHED_NOTE: &str = "the job has finished; its views can be queried until you press Ctrl-C";
+
+/// How a local job listens.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Listen {
+    /// For SQL and for HTTP; 0 until a free one is chosen.
+    pub ports: [u16; 2],
+    password: String,
+    pub resources: Resources,
+}
+
+impl Listen {
+    /// `None` without `--listen`. `checkpoints` is the job's checkpoint directory, unless that is temporary.
+    pub fn decide(arguments: &ListenArgs, plan: &JobPlan, checkpoints: Option<&Path>) -> Result<Option<Self>> {
+        let ingest_folder = checkpoints.and_then(ingest::folder);
+        ingest::check_start(plan, arguments.listen, ingest_folder.as_deref())?;
+        if !arguments.listen {
+            return Ok(None);
+        }
+        if plan.graph.nodes.is_empty() {
+            return Err(Diagnostic::new(Code::NothingToRun, "--listen needs a job that runs")
+                .hint("add a CREATE MATERIALIZED VIEW statement"));
+        }
+        let password = std::env::var(PASSWORD_VARIABLE).ok().filter(|text| !text.is_empty()).unwrap_or_else(random_password);
+        let by_default = || machine::memory_available_bytes().map_or(MEMORY_BYTES_DEFAULT, |bytes| bytes / 4);
+        let memory_bytes = arguments.serving_memory.as_ref().map_or_else(by_default, tiderace_crds::MemorySize::bytes);
+        let resources = Resources { memory_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX), ingest_folder };
+        Ok(Some(Self { ports: [arguments.sql_port, arguments.http_port].map(Option::unwrap_or_default), password, resources }))
+    }
+
+    /// Opens the ports, and records their numbers.
+    pub fn open(&mut self, job: &str, workers: usize) -> Result<Server> {
+        let [sql, http] = &mut self.ports;
+        let listeners = Listeners { sql: bind(sql, "--sql-port")?, http: bind(http, "--http-port")?, tls: None };
+        Server::open(job, workers, listeners, Access::new([Role::new(ROLE, &self.password).everything()]))
+    }
+
+    /// Tells the user how to connect.
+    pub fn announcement(&self, job: &str, plan: &JobPlan, is_running: bool, format: LogFormat) -> String {
+        let encoded = |text: &str| utf8_percent_encode(text, URL_RESERVED).to_string();
+        let ([sql_port, http_port], login) = (self.ports, format!("{ROLE}:{}@127.0.0.1", encoded(&self.password)));
+        let (sql, http) = (format!("postgresql://{login}:{sql_port}/{}", encoded(job)), format!("http://127.0.0.1:{http_port}"));
+        let console = tiderace_console::address(&http, ROLE, &self.password);
+        let tables: Vec<_> =
+            ingest::tables(plan).iter().map(|name| format!("http://{login}:{http_port}/v1/tables/{}", encoded(name))).collect();
+        match format {
+            LogFormat::Text => {
+                let commands: String = tables.iter().map(|url| format!("send     curl {url} --data-binary @-\n")).collect();
+                format!("query    psql {sql}\n{commands}console  {console}\n")
+            }
+            LogFormat::Json => {
+                let line = json!({
+                    "level": "info", "event": "listening", "sql": sql, "http": http, "console": console, "tables": tables,
+                    "running": is_running,
+                });
+                format!("{line}\n")
+            }
+        }
+    }
+}
+
+fn bind(port: &mut u16, flag: &str) -> Result<TcpListener> {
+    let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).and_then(|listener| Ok((listener.local_addr()?, listener)));
+    let (address, listener) = bound.map_err(|error| {
+        Diagnostic::new(Code::PortUnavailable, format!("cannot listen on 127.0.0.1:{port}: {error}"))
+            .hint(format!("choose another port with {flag}, or leave it out to get a free one"))
+    })?;
+    *port = address.port();
+    Ok(listener)
+}
