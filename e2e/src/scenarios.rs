@@ -20,6 +20,7 @@ mod owned;
 mod plugin;
 mod rules;
 mod servers;
+mod serving;
 mod state;
 mod storage;
 mod tracing;
@@ -88,6 +89,7 @@ pub const ALL: &[Scenario] = &[
     shared!(rules::api_server_refuses_what_the_rules_refuse),
     alone!(life::ready_and_suspended_in_time),
     alone!(workers::three_workers),
+    alone!(serving::serving),
     alone!(connectors::topics_outboxes_and_slots),
     alone!(neighbours::monitoring_objects),
     alone!(neighbours::webhook_by_cert_manager),

@@ -135,6 +135,7 @@ jobs:
   - watch
   - create
   - patch
+  - delete
 - apiGroups:
   - ""
   resources:

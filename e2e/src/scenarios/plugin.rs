@@ -1,6 +1,6 @@
 //! `kubectl tiderace` on a real cluster: every command, as its user sees it.
 
-use std::process::Output;
+use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -10,16 +10,21 @@ use crate::job::{Job, endless, manifest};
 use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
-/// Runs this build's plugin in the scenario's namespace and returns the outcome, successful or not.
-async fn plugin(ns: &Namespace, arguments: &[&str], input: Option<String>) -> Result<Output> {
-    use std::io::Write as _;
-    use std::process::{Command, Stdio};
+/// This build's plugin in the scenario's namespace.
+pub(super) async fn command(ns: &Namespace, arguments: &[&str]) -> Result<Command> {
     let program = std::env::current_exe()?.parent().context("the executable has no parent directory")?.join("kubectl-tiderace");
     let kubeconfig = ns.cluster().run(&["kubeconfig"]).await?;
     let mut command = Command::new(program);
     command.args(["--kubeconfig", kubeconfig.trim(), "-n", ns.name()]).args(arguments);
     // For `cp`, as kubectl sets it for its plugins.
     command.env("KUBECTL_PATH", ns.cluster().root().join("e2e/kubectl"));
+    Ok(command)
+}
+
+/// Runs the plugin and returns the outcome, successful or not.
+async fn plugin(ns: &Namespace, arguments: &[&str], input: Option<String>) -> Result<Output> {
+    use std::io::Write as _;
+    let mut command = command(ns, arguments).await?;
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().context("cannot start kubectl-tiderace")?;

@@ -80,9 +80,15 @@ pub const RIGHTS: &[Right] = &[
         "",
         "secrets",
         &["get", "list", "watch", "create", "patch"],
-        "certificates; checking that referenced Secrets exist",
+        "certificates; roles for serving; checking that referenced Secrets exist",
     ),
-    right(Scope::Jobs, "", "services", &["get", "list", "watch", "create", "patch"], "pod DNS names; admin API"),
+    right(
+        Scope::Jobs,
+        "",
+        "services",
+        &["get", "list", "watch", "create", "patch", "delete"],
+        "pod DNS names; admin API; serving",
+    ),
     right(
         Scope::Jobs,
         "",

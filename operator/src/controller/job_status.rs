@@ -16,7 +16,7 @@ use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 11] = [
+const CONDITIONS: [&str; 12] = [
     "Ready",
     "Stalled",
     "Reconciling",
@@ -28,6 +28,7 @@ const CONDITIONS: [&str; 11] = [
     Notice::WATERMARK_HELD,
     Notice::CONNECTOR_WAITING,
     Notice::REPLICATION_SLOT,
+    Notice::VIEW_NOT_SERVED,
 ];
 
 impl Context {

@@ -13,5 +13,6 @@ pub mod preflight;
 pub mod reconcile;
 pub mod render;
 pub mod revisions;
+mod serving;
 pub mod validation;
 pub mod watches;

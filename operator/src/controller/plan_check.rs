@@ -18,7 +18,7 @@ use crate::controller::observe::{EVENTS_AFTER_SECONDS, Observation};
 use crate::controller::preflight::Room;
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL};
-use crate::controller::render::{CHECK_SIZES, CheckSize};
+use crate::controller::render::{CHECK_SIZES, CheckSize, module_mounts};
 
 impl Context {
     /// The state of the check of `revision` with `image`.
@@ -127,9 +127,12 @@ impl Context {
         let room = if is_up { self.room(&input).await? } else { Room::InPlace };
         let has_room = matches!(room, Room::InPlace);
         let request = self.request_with_previous(job, status, statements).await?;
+        // Neither the planner nor the running worker has the new revision's modules.
+        let needs_modules = !module_mounts(&input).is_empty();
         // Only a pod can show whether the image can be pulled in the namespace and whether another node can fit a larger worker.
         // The running worker isn't stopped until then.
         if (!is_up || (is_same_image && has_room))
+            && !needs_modules
             && let Some(reply) = self.ask_planner(job, &image, &request).await
         {
             self.cache.passes.set_check(&job.uid, &key, Check::Done(reply));
@@ -153,6 +156,7 @@ impl Context {
             let no_node = if has_room { None } else { self.no_node_for(&input).await };
             let check = match no_node {
                 Some(message) => Check::Forbidden(message),
+                None if needs_modules => Check::Done(PlanCheckReply::new(true, "")),
                 None => self.check_without_pod(observation, &request, is_same_image).await,
             };
             self.cache.passes.set_check(&job.uid, &key, check);

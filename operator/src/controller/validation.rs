@@ -1,7 +1,9 @@
 //! Rejects manifests that pass the schema but that no worker can run, before anything is started.
 
+use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
+use serde_json::{Value, json};
 use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
-use tiderace_crds::v1alpha1::{StreamingJobSpec, UpgradeMode};
+use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, UpgradeMode};
 
 /// The minimum memory of a worker's container. The process itself takes about half of it before the first row.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;
@@ -11,7 +13,7 @@ pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {
     if let Some(why) = invalid_replicas(spec) {
         return Some(why);
     }
-    if let Some(why) = invalid_state(spec) {
+    if let Some(why) = invalid_state(spec).or_else(|| invalid_serving(spec)) {
         return Some(why);
     }
     let memory = spec.resources.as_ref().and_then(|resources| resources.memory.as_ref());
@@ -21,6 +23,24 @@ pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {
             MEMORY_BYTES_MIN >> 20
         )
     })
+}
+
+fn invalid_serving(spec: &StreamingJobSpec) -> Option<String> {
+    let peers = &spec.serving.as_ref()?.allow_from;
+    if !peers.is_empty() && spec.network_policy.as_ref().is_some_and(|policy| policy.mode == NetworkPolicyMode::Disabled) {
+        return Some(
+            "spec.serving.allowFrom has no effect while spec.networkPolicy.mode is Disabled: remove one of them".to_owned(),
+        );
+    }
+    // Parsing drops a misspelled field, and a selector without fields would match every pod.
+    let is_peer = |peer: &Value| {
+        let parsed = serde_json::from_value::<NetworkPolicyPeer>(peer.clone());
+        parsed.is_ok_and(|parsed| parsed != NetworkPolicyPeer::default() && json!(parsed) == *peer)
+    };
+    let at = peers.iter().position(|peer| !is_peer(peer))?;
+    Some(format!(
+        "spec.serving.allowFrom[{at}] must be a NetworkPolicy peer, such as {{podSelector: {{matchLabels: {{app: grafana}}}}}}"
+    ))
 }
 
 fn invalid_state(spec: &StreamingJobSpec) -> Option<String> {
@@ -87,7 +107,6 @@ fn invalid_replicas(spec: &StreamingJobSpec) -> Option<String> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn what_no_worker_can_run_is_told_with_the_field() {
@@ -118,6 +137,8 @@ mod tests {
             (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "namespace": "c"}}), "only to a snapshot"),
             (json!({"storage": {"size": "1Gi"}, "snapshots": {"uri": "/backups"}}), "spec.snapshots.uri must be"),
             (json!({"storage": {"size": "1Gi"}, "snapshots": {"schedule": "often"}}), "spec.snapshots.schedule: "),
+            (json!({"serving": {"allowFrom": [{"podSelector": {}}, {"podSelector": {"app": "a"}}]}}), "allowFrom[1] must be"),
+            (json!({"serving": {"allowFrom": [{"podSelector": {}}]}, "networkPolicy": {"mode": "Disabled"}}), "has no effect"),
             (json!({"resources": {"memory": "1"}}), "spec.resources.memory is 1:"),
             (json!({"resources": {"memory": 8}}), "spec.resources.memory is 8:"),
             (json!({"resources": {"memory": "127Mi"}}), "at least 128Mi"),

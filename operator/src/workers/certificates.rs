@@ -18,6 +18,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use tiderace_crds::admin::PEER_NAME;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -44,8 +47,8 @@ impl Default for Lifetimes {
 /// Names of keys in the Secrets.
 pub const CA_CERTIFICATE: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
-const CERTIFICATE: &str = "tls.crt";
-const KEY: &str = "tls.key";
+pub(crate) const CERTIFICATE: &str = "tls.crt";
+pub(crate) const KEY: &str = "tls.key";
 
 /// The two Secrets' contents.
 #[derive(Clone, PartialEq, Eq)]
@@ -250,9 +253,7 @@ pub(crate) fn issue_helper(
     seconds: u64,
     now: Timestamp,
 ) -> Result<Option<BTreeMap<&'static str, String>>, CertificateError> {
-    let (Some(authorities), Some(key)) = (ca.get(CA_CERTIFICATE), ca.get(CA_KEY)) else { return Ok(None) };
-    let Some(signer) = first_certificate(authorities).filter(|signer| is_pair(signer, Some(key))) else { return Ok(None) };
-    let key = KeyPair::from_pem(key)?;
+    let Some((authorities, signer, key)) = signer_of(ca) else { return Ok(None) };
     let (name, usage) = match role {
         HelperRole::Reader => (SNAPSHOT_READER_NAME, ExtendedKeyUsagePurpose::ClientAuth),
         HelperRole::Server(name) => (name, ExtendedKeyUsagePurpose::ServerAuth),
@@ -261,6 +262,48 @@ pub(crate) fn issue_helper(
     let (certificate, key) =
         leaf(&Issuer::from_ca_cert_pem(&signer, &key)?, name, vec![name.to_owned()], vec![usage], lifetimes, now)?;
     Ok(Some(BTreeMap::from([(CA_CERTIFICATE, authorities.clone()), (CERTIFICATE, certificate), (KEY, key)])))
+}
+
+/// The trusted CAs, the newest of them, and its key.
+fn signer_of(ca: &Contents) -> Option<(&String, String, KeyPair)> {
+    let (authorities, key) = ca.get(CA_CERTIFICATE).zip(ca.get(CA_KEY))?;
+    let signer = first_certificate(authorities).filter(|signer| is_pair(signer, Some(key)))?;
+    Some((authorities, signer, KeyPair::from_pem(key).ok()?))
+}
+
+/// The certificate and the key for `spec.serving`: the stored ones until they are due. They are for a server only, so they don't
+/// open the admin API. `None` while the job's CA is broken.
+pub(crate) fn for_clients(
+    job: &str,
+    namespace: &str,
+    ca: &Contents,
+    stored: Option<&Contents>,
+    lifetimes: Lifetimes,
+    now: Timestamp,
+) -> Option<(String, String)> {
+    let (authorities, signer, key) = signer_of(ca)?;
+    stored.filter(|stored| is_good(stored, authorities, now)).and_then(server_pair).or_else(|| {
+        let (service, host) = (names::sql_service(job), names::sql_host(job, namespace));
+        // `localhost` is for forwarded ports.
+        let all = vec![
+            host.clone(),
+            format!("{host}.cluster.local"),
+            format!("{service}.{namespace}"),
+            service,
+            "localhost".to_owned(),
+        ];
+        let issuer = Issuer::from_ca_cert_pem(&signer, &key).ok()?;
+        leaf(&issuer, &host, all, vec![ExtendedKeyUsagePurpose::ServerAuth], lifetimes, now).ok()
+    })
+}
+
+/// A Secret's certificate and key, if a worker can serve with them.
+pub(crate) fn server_pair(contents: &Contents) -> Option<(String, String)> {
+    let (certificate, key) = contents.get(CERTIFICATE).zip(contents.get(KEY))?;
+    let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>().ok()?;
+    CertifiedKey::from_der(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?, &rustls::crypto::ring::default_provider())
+        .ok()?;
+    Some((certificate.clone(), key.clone()))
 }
 
 /// Whether a server's own certificate must be issued: see [`issue_server`].
@@ -357,8 +400,6 @@ fn life(pem: &str) -> Option<(i64, i64)> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use proptest::prelude::*;
-    use rustls::pki_types::CertificateDer;
-    use rustls::pki_types::pem::PemObject;
 
     use super::*;
 

@@ -18,6 +18,7 @@ mod ordered_state;
 mod pace;
 mod pods;
 mod room;
+mod serving;
 mod several_workers;
 mod snapshot_workers;
 mod snapshots;

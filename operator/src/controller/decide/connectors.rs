@@ -18,6 +18,7 @@ impl Pass<'_> {
         let kinds = [
             (Notice::WATERMARK_HELD, "SilentSplit", is_unknown),
             (Notice::CONNECTOR_WAITING, "ServerAway", is_unknown),
+            (Notice::VIEW_NOT_SERVED, "ViewUnavailable", is_unknown),
             // A slot outlives its worker, and only the status remembers it for the deletion.
             (Notice::REPLICATION_SLOT, if runs || is_unknown { "InUse" } else { "NotRead" }, !runs),
         ];

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use tiderace_crds::admin::v1::{PlanCheckReply, StatusReply};
-use tiderace_crds::v1alpha1::{Retention, StreamingJobSpec};
+use tiderace_crds::v1alpha1::{Retention, ServingStatus, StreamingJobSpec};
 
 use super::{ChangeFacts, Replies};
 
@@ -252,6 +252,8 @@ pub struct Observed {
     pub namespace_is_terminating: bool,
     /// What a change of the job has to take into account.
     pub change: ChangeFacts,
+    /// Where clients connect.
+    pub serving: Option<ServingStatus>,
     /// The leader's fencing token.
     pub token: u64,
 }

@@ -146,6 +146,7 @@ impl Pass<'_> {
             return;
         }
         self.count_pods();
+        self.status.serving.clone_from(&self.observed.serving);
         self.note_count();
         self.record_progress();
         self.count_failures();

@@ -99,6 +99,8 @@ impl Context {
             self.events().publish(job, event).await;
         }
         self.handle_slots(job, before, observation, decision).await;
+        // Neither this nor an action waits for the other to succeed.
+        let served = self.apply_serving(job, &observation.serving).await;
         for action in &decision.actions {
             assert!(
                 !action.touches_workers() || decision.status.operation.is_some(),
@@ -128,7 +130,7 @@ impl Context {
             tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "executing an action");
             self.act_on_state(job, observation, &decision.status, action).await?;
         }
-        self.delete_pods(job, &decision.replaced_pods).await
+        self.delete_pods(job, &decision.replaced_pods).await.and(served)
     }
 
     async fn delete_pods(&self, job: &Job, pods: &[PodFacts]) -> Result<(), ExecuteError> {

@@ -36,6 +36,7 @@ use crate::controller::render::names;
 use crate::controller::render::names::{JOB_LABEL, REVISION_ANNOTATION};
 use crate::controller::render::{TemplateInput, beyond_restricted, order_of, workers_of};
 use crate::controller::revisions::revision;
+use crate::controller::serving::{self, ServingChanges};
 use crate::controller::validation::invalid;
 use crate::workers::certificates;
 use crate::workers::certificates::Contents;
@@ -72,6 +73,8 @@ pub struct Observation {
     pub(crate) relabels: Vec<Relabel>,
     /// All running workers.
     pub(crate) targets: Vec<client::Target>,
+    /// What `spec.serving` needs written.
+    pub(crate) serving: ServingChanges,
 }
 
 impl std::fmt::Debug for Observation {
@@ -92,7 +95,8 @@ impl Context {
         let now = self.now();
         let namespace = job.namespace.as_str();
         // Register the Secrets before reading them, so that no later change is missed.
-        let followed = references::followed_secrets(&job.spec).into_iter().map(|(name, _)| name.to_owned()).collect();
+        let followed = references::followed_secrets(&job.spec).into_iter().map(|(name, _)| name.to_owned());
+        let followed = followed.chain(job.spec.serving.iter().flat_map(serving::secret_names)).collect();
         self.cache.watches.follow_secrets(&(job.namespace.clone(), job.name.clone()), followed);
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
         let selector = ListParams::default().labels(&names::selector_text(&job.name));
@@ -184,7 +188,10 @@ impl Context {
             secrets.1 = secrets.1.filter(certificates::is_valid_for_peers);
         }
         let has_orphans = has_orphans || is_orphaned;
-        foreign = both(foreign, foreign_secret);
+        let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
+        warnings.append(&mut serving.warnings);
+        relabels.extend(serving.digest.as_ref().and_then(|digest| references::refresh_roles(&job.name, &own, digest)));
+        foreign = both(both(foreign, foreign_secret), serving.foreign.take());
         let queried = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
         for (pod, facts) in own.iter().zip(&mut facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
             // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
@@ -263,6 +270,7 @@ impl Context {
             warnings,
             namespace_is_terminating: self.cache.passes.namespace_is_terminating(&job.uid),
             change: ChangeFacts::default(),
+            serving: serving.status.take(),
             token: self.leadership.token(),
         };
         observed.change = self.observe_change(job, status, &observed, template_order).await?;
@@ -278,6 +286,7 @@ impl Context {
             claim_labels,
             relabels,
             targets: queried.targets.into_values().collect(),
+            serving,
         })
     }
 
@@ -605,7 +614,7 @@ fn text_of(map: ConfigMap, name: &str, key: &str) -> Result<String, Reason> {
     Err(Reason::new("ConfigMapMissing", text))
 }
 
-fn contents(secret: Secret) -> Contents {
+pub(crate) fn contents(secret: Secret) -> Contents {
     secret.data.unwrap_or_default().into_iter().filter_map(|(key, value)| Some((key, String::from_utf8(value.0).ok()?))).collect()
 }
 

@@ -16,6 +16,8 @@ use crate::controller::render::names;
 
 /// Annotation on a worker's pod with a digest of the Secrets that it started with.
 const SECRETS_ANNOTATION: &str = "tiderace.dev/secrets";
+/// Annotation on the pod of worker 0 with a digest of its roles and its certificate for clients.
+const SERVING_ANNOTATION: &str = "tiderace.dev/serving";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -91,6 +93,13 @@ pub(super) fn has_stale_secrets(pod: &Pod, digest: &str, relabels: &mut Vec<Rela
         relabels.push(Relabel::new("v1", "Pod", &pod.metadata, json!({"annotations": {SECRETS_ANNOTATION: digest}})));
     }
     known.is_some_and(|known| known != digest)
+}
+
+/// The kubelet updates a mounted Secret about once a minute, but at once when the pod changes.
+pub(super) fn refresh_roles(job: &str, pods: &[&Pod], digest: &str) -> Option<Relabel> {
+    let pod = pods.iter().find(|pod| pod.name_any() == names::first_pod(job) && pod.metadata.deletion_timestamp.is_none())?;
+    let is_outdated = pod.annotations().get(SERVING_ANNOTATION).is_none_or(|known| known != digest);
+    is_outdated.then(|| Relabel::new("v1", "Pod", &pod.metadata, json!({"annotations": {SERVING_ANNOTATION: digest}})))
 }
 
 impl Context {

@@ -14,9 +14,10 @@ mod merge;
 pub mod names;
 mod pod;
 mod restricted;
+mod serving;
 
 pub use pod::CheckSize;
-pub(crate) use pod::{CHECK_SIZES, amounts_of, has_shared_checkpoints, order_of, workers_of};
+pub(crate) use pod::{CHECK_SIZES, amounts_of, has_shared_checkpoints, module_mounts, order_of, workers_of};
 pub use restricted::beyond_restricted;
 
 use std::collections::BTreeMap;
@@ -128,8 +129,13 @@ impl TemplateInput<'_> {
         }
         objects.push(self.object("v1", "Service", &names::headless_service(self.job), self.headless()));
         objects.push(self.object("v1", "Service", &names::api_service(self.job), self.api()));
+        objects.extend(wanted.serving.as_ref().map(|_| self.sql_service()));
         if wanted.network_policy.clone().unwrap_or_default().mode == NetworkPolicyMode::Restricted {
-            objects.push(self.object("networking.k8s.io/v1", "NetworkPolicy", self.job, self.network_policy()));
+            let mut policy = self.network_policy();
+            if let Some(serving) = &wanted.serving {
+                pod::push(&mut policy["spec"]["ingress"], serving::ingress(serving));
+            }
+            objects.push(self.object("networking.k8s.io/v1", "NetworkPolicy", self.job, policy));
         }
         if wanted.pod_disruption_budget.as_ref().is_none_or(|budget| budget.enabled) {
             let body = json!({"spec": {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use tiderace_crds::v1alpha1::{Sql, Storage, StreamingJobSpec};
+use tiderace_crds::v1alpha1::{ServingSpec, Sql, Storage, StreamingJobSpec};
 
 use tiderace_crds::quantity;
 
@@ -151,6 +151,26 @@ pub fn api_service(job: &str) -> String {
     format!("{job}-api")
 }
 
+/// The Service for clients.
+pub(crate) fn sql_service(job: &str) -> String {
+    format!("{job}-sql")
+}
+
+/// The DNS name of [`sql_service`].
+pub(crate) fn sql_host(job: &str, namespace: &str) -> String {
+    format!("{}.{namespace}.svc", sql_service(job))
+}
+
+/// The ConfigMap with the certificate of the job's CA.
+pub(crate) fn ca_config_map(job: &str) -> String {
+    format!("{job}-sql-ca")
+}
+
+/// The Secret with the roles and the certificate for clients, which the worker mounts.
+pub(crate) fn serving_secret(job: &str) -> String {
+    format!("{job}-worker-serving")
+}
+
 /// The Secret with the job's CA, its key, and the operator's own certificate. No pod mounts it.
 #[must_use]
 pub fn ca_secret(job: &str) -> String {
@@ -198,6 +218,12 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
     });
     worker.seccomp.clone_from(&spec.seccomp);
     worker.template = spec.pod_template();
+    // Roles, certificates and allowed peers change while the workers run.
+    worker.serving = spec.serving.as_ref().map(|wanted| {
+        let mut serving = ServingSpec::default();
+        serving.memory.clone_from(&wanted.memory);
+        serving
+    });
     worker
 }
 

@@ -35,7 +35,9 @@ const WORKERS_FLAG: &str = "--workers";
 /// Container fields that a user's template may not override.
 const OWNED_CONTAINER_FIELDS: [&str; 5] = ["command", "args", "image", "ports", "resources"];
 /// Volumes that are the operator's, and their mounts in the worker.
-const OWNED_VOLUMES: [&str; 5] = ["job", "tls", WORK_VOLUME, "secrets", PREVIOUS_VOLUME];
+const OWNED_VOLUMES: [&str; 6] = ["job", "tls", WORK_VOLUME, "secrets", PREVIOUS_VOLUME, SERVING_VOLUME];
+/// The volume with the roles and the certificate for clients.
+pub(super) const SERVING_VOLUME: &str = "tiderace-serving";
 /// The volume with the revision that wrote the job's state.
 const PREVIOUS_VOLUME: &str = "tiderace-previous";
 
@@ -154,6 +156,9 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     if spec.replicas > 1 || start.order.is_some_and(|order| order.previous_workers > 1) {
         add_peers(&mut base, plan, version);
     }
+    if spec.serving.is_some() {
+        super::serving::add_to_pod(&mut base, plan.job);
+    }
     if let Some(order) = start.order {
         add_order(&mut base, order);
     }
@@ -189,7 +194,7 @@ pub(crate) fn has_shared_checkpoints(spec: &StreamingJobSpec) -> bool {
 }
 
 /// Appends to a list, which is created if it is missing.
-fn push(list: &mut Value, item: Value) {
+pub(super) fn push(list: &mut Value, item: Value) {
     match list.as_array_mut() {
         Some(items) => items.push(item),
         None => *list = json!([item]),
@@ -345,6 +350,12 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         ]);
         pod.insert("volumes".to_owned(), volumes);
     }
+    for (volume, mount) in module_mounts(plan) {
+        if template["spec"]["volumes"].as_array().is_some_and(|all| all.iter().all(|known| known["name"] != volume["name"])) {
+            push(&mut template["spec"]["volumes"], volume.clone());
+        }
+        push(&mut template["spec"]["containers"][0]["volumeMounts"], mount.clone());
+    }
     if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
         labels.extend(check_labels(plan.job).as_object().cloned().unwrap_or_default());
         labels.remove(EPOCH_LABEL);
@@ -360,6 +371,24 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
     }
     plan.labels.put(&mut template["metadata"], true);
     template
+}
+
+/// The volumes of the user's template that may hold the job's WASM modules, with their mounts. Planning reads the modules. Only
+/// kinds that a second pod can always mount are included.
+pub(crate) fn module_mounts<'a>(plan: &TemplateInput<'a>) -> Vec<(&'a Value, &'a Value)> {
+    let Some(template) = plan.spec.template.as_ref().filter(|_| plan.statements.to_lowercase().contains("wasm")) else {
+        return Vec::new();
+    };
+    let with_volume = |mount: &'a Value| {
+        let volume = template["spec"]["volumes"].as_array()?.iter().find(|volume| volume["name"] == mount["name"])?;
+        ["configMap", "image"].iter().any(|kind| volume[kind].is_object()).then_some((volume, mount))
+    };
+    worker_of(template)
+        .and_then(|worker| worker["volumeMounts"].as_array())
+        .into_iter()
+        .flatten()
+        .filter_map(with_volume)
+        .collect()
 }
 
 /// Labels of a check's Job; they don't match the workers' selector.

@@ -131,6 +131,7 @@ impl World {
             failure: None,
             warnings: Vec::new(),
             namespace_is_terminating: false,
+            serving: None,
             token: 1,
             is_same_computation: false,
             change: ChangeFacts::default(),

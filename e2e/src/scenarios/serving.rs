@@ -1,0 +1,125 @@
+//! The example with `spec.serving`, through real curl and psql.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::plugin;
+use crate::cluster::{cache, checkout, output};
+use crate::job::Job;
+use crate::namespace::Namespace;
+use crate::wait::{secs, until};
+
+const ORDER: &str = r#"{"customer": "ann", "amount": 12.50}"#;
+
+/// A client that verifies the server against the job's CA.
+struct Client<'a> {
+    ns: &'a Namespace,
+    host: String,
+    ca: PathBuf,
+    password: &'static str,
+}
+
+impl Client<'_> {
+    /// This machine has no route to Services, so it connects to the Service's only endpoint.
+    async fn address(&self) -> Result<String> {
+        let slices = self.ns.list("discovery.k8s.io/v1", "EndpointSlice", "kubernetes.io/service-name=shop-sql").await?;
+        let endpoints: Vec<&Value> = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten().collect();
+        ensure!(endpoints.len() == 1, "the Service's endpoints are {endpoints:?}");
+        Ok(endpoints[0]["addresses"][0].as_str().context("the endpoint has no address")?.to_owned())
+    }
+
+    async fn curl(&self, path: &str, more: &[&str]) -> Result<String> {
+        let mut command = Command::new("curl");
+        command.args(["-sS", "--fail-with-body", "--max-time", "30", "--noproxy", "*", "--cacert"]).arg(&self.ca).args(more);
+        command.args(["--resolve", &format!("{}:8445:{}", self.host, self.address().await?)]);
+        command.args(["-u", &format!("shop:{}", self.password), &format!("https://{}:8445{path}", self.host)]);
+        tokio::task::spawn_blocking(move || output(&mut command)).await?
+    }
+
+    async fn psql(&self, sql: &str) -> Result<String> {
+        let mut command = Command::new("psql");
+        let server = format!("host={} hostaddr={} port=5432 connect_timeout=10", self.host, self.address().await?);
+        command.args(["-XAtwc", sql, &format!("{server} user=shop dbname=shop sslmode=verify-full")]);
+        command.env("PGSSLROOTCERT", &self.ca).env("PGPASSWORD", self.password);
+        tokio::task::spawn_blocking(move || output(&mut command)).await?
+    }
+
+    /// Sends the `nth` order, and waits until the totals have exactly that many.
+    async fn order(&self, nth: u32) -> Result<()> {
+        let (key, expected) = (format!("Idempotency-Key: {nth}"), format!("ann|{nth}|{:.2}", 12.5 * f64::from(nth)));
+        until(format!("the totals are {expected}"), secs(120), async || {
+            self.curl("/v1/tables/orders", &["-H", &key, "-d", ORDER]).await?;
+            let totals = self.psql("SELECT * FROM totals").await?;
+            ensure!(totals.trim() == expected, "they are {totals}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// What the console shows through `kubectl tiderace console`.
+async fn console_status(ns: &Namespace) -> Result<String> {
+    let mut plugin = plugin::command(ns, &["console", "shop", "--no-open"]).await?.stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(plugin.stdout.take().context("no stdout")?).lines();
+    let status = tokio::task::spawn_blocking(move || {
+        let line = lines.next().context("the plugin has printed nothing")??;
+        let address = line.split_once("http://").and_then(|(_, rest)| rest.split_once("/#user=kubectl&password="));
+        let (server, token) = address.with_context(|| format!("the plugin has printed {line}"))?;
+        let url = format!("http://kubectl:{token}@{server}/console/api/status");
+        output(Command::new("curl").args(["-sS", "--max-time", "30", "--noproxy", "*", &url]))
+    })
+    .await;
+    // Unlike SIGKILL, this lets it end its port-forward.
+    output(Command::new("kill").arg(plugin.id().to_string()))?;
+    tokio::task::spawn_blocking(move || plugin.wait()).await??;
+    status?
+}
+
+async fn set_password(ns: &Namespace, password: &str) -> Result<()> {
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop-login"}, "stringData": {"password": password}});
+    ns.apply(&secret).await.map(drop)
+}
+
+/// Orders go in and totals come out, through a change of password, a kill and a rescale.
+pub async fn serving(ns: Namespace) -> Result<()> {
+    set_password(&ns, "first").await?;
+    let path = checkout().join("examples/kubernetes/shop.yaml").display().to_string();
+    ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
+    let job = Job::named(&ns, "shop");
+    let status = job.ready("Running").await?["status"]["serving"].take();
+    let text = |value: &Value| value.as_str().map(str::to_owned).with_context(|| format!("status.serving is {status}"));
+    let mut client = Client { ns: &ns, host: text(&status["host"])?, ca: cache()?.join("shop-ca.crt"), password: "first" };
+    std::fs::write(&client.ca, text(&ns.get("v1", "ConfigMap", &text(&status["caConfigMap"])?).await?["data"]["ca.crt"])?)?;
+    client.order(1).await?;
+
+    let worker = job.incarnation().await?;
+    set_password(&ns, "second").await?;
+    until("the old password is refused", secs(120), async || {
+        let answer = client.psql("SELECT 1").await.unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(answer.contains("TR-6000"), "psql prints {answer}");
+        Ok(())
+    })
+    .await?;
+    client.password = "second";
+    client.order(2).await?;
+    ensure!(job.incarnation().await? == worker, "the new password has restarted the worker");
+
+    ns.cluster().kill_in_pod(&worker.0, "tiderace")?;
+    client.order(3).await?;
+    job.patch(json!({"replicas": 2})).await?;
+    job.ready_within("Running", secs(180)).await?;
+    client.order(4).await?;
+    until("the console shows both workers", secs(60), async || {
+        let status: Value = serde_json::from_str(&console_status(&ns).await?)?;
+        ensure!((0..2).all(|worker| status["job"]["workers"][worker]["raft"].is_object()), "it shows {status}");
+        Ok(())
+    })
+    .await?;
+    job.delete().await?;
+    job.gone(secs(90)).await
+}
