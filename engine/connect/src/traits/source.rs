@@ -209,6 +209,11 @@ pub trait SourceReader: Send {
         false
     }
 
+    /// Called before each poll once the job is stopping. `true`: the reader still has input that it has promised to deliver,
+    /// and is polled again. It must accept no new input, or the job never stops. Only on [`Ring::Io`].
+    fn drain(&mut self) -> bool {
+        false
+    }
     /// Whether the last poll ended at a point that is the same in every run, resumed or not. The watermark of
     /// [fixed splits](Source::fixed_splits) moves only at these points, and at the end. Only on [`Ring::Io`].
     fn ended_step(&self) -> bool {

@@ -287,6 +287,15 @@ impl Writer {
         Lsn(self.segments.front().map_or(0, |s| s.base))
     }
 
+    /// The file that holds a durable position, the offset in it, and its salt.
+    pub(crate) fn locate(&self, lsn: Lsn) -> Result<(FileName, u64, u64), LogError> {
+        if lsn.0 >= self.durable {
+            return Err(LogError::BeyondEnd { lsn, end: Lsn(self.durable) });
+        }
+        let segment = self.segments.iter().rfind(|s| s.base <= lsn.0).ok_or(LogError::Truncated { lsn, begin: self.first() })?;
+        Ok((segment.file.clone(), HEADER_BYTES as u64 + lsn.0 - segment.base, segment.salt))
+    }
+
     pub(crate) fn pending_bytes(&self) -> usize {
         (self.tail - self.durable) as usize
     }

@@ -5,7 +5,7 @@ mod commit;
 use std::time::{Duration, Instant};
 
 use crate::device::Device;
-use crate::segment::format::CONTROL;
+use crate::segment::format::{CONTROL, RECORD_HEADER_BYTES, length_at, record_at, record_bytes};
 use crate::segment::repair::{RepairPolicy, RepairReport};
 use crate::segment::{LogError, LogOptions, Lsn, Pump, SegmentKind, Writer, recovery, repair};
 
@@ -180,6 +180,24 @@ impl<D: Device> Wal<D> {
                 return Err(WalError::Timeout { lsn, waited_ms: timeout.as_millis() as u64 });
             }
             self.pump.wait(left);
+        }
+    }
+
+    /// Reads the durable record at `lsn`. Blocks, also for the writes in flight.
+    pub fn read(&mut self, lsn: Lsn) -> Result<Vec<u8>, WalError> {
+        self.advance()?;
+        while !self.pump.is_free() {
+            self.pump.wait(Duration::MAX);
+            self.advance()?;
+        }
+        let (file, offset, salt) = self.writer.locate(lsn)?;
+        let header = recovery::read(self.device_mut(), &file, offset, RECORD_HEADER_BYTES)?;
+        let length = length_at(&header, salt, lsn.0).ok_or(WalError::NoRecord { lsn })?;
+        let bytes = recovery::read(self.device_mut(), &file, offset, record_bytes(length - 8))?;
+        match record_at(&bytes, salt, lsn.0) {
+            Some(record) if record.is_control || record.is_filler => Err(WalError::NoRecord { lsn }),
+            Some(record) => Ok(record.payload.to_vec()),
+            None => Err(WalError::Damaged { file, offset, because: "checksum mismatch".to_owned() }),
         }
     }
 

@@ -258,7 +258,7 @@ fn read_on(
         if is_over() {
             return Ok(());
         }
-        let mut ending = control.is_stopped().then_some(Ending::Stopped);
+        let mut ending = (control.is_stopped() && !reader.drain()).then_some(Ending::Stopped);
         if ending.is_none() {
             while let Ok(held) = holds.pop() {
                 reader.hold(&held);

@@ -1,0 +1,52 @@
+//! A source of HTTP requests, on a write-ahead log.
+//!
+//! ```text
+//! POST ─▶ decode ─▶ queue ─▶ a log per core: append, fdatasync ─▶ 200
+//!                     └─ once durable, in order ─▶ reader ─▶ checkpoint ─▶ truncate the logs
+//! ```
+//!
+//! This crate opens no port: the program serves [`Webhooks::router`]. See `docs/design/webhook.md`.
+
+mod decode;
+mod http;
+mod keys;
+mod metadata;
+mod options;
+mod queue;
+mod reader;
+mod record;
+mod signature;
+mod source;
+mod store;
+mod webhooks;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors};
+
+pub use webhooks::{FOLDER, Webhooks, check, check_unused, tables};
+
+const SPEC: ConnectorSpec = ConnectorSpec {
+    name: "webhook",
+    doc: "Accepts rows over HTTP, and acknowledges them once they are on disk.",
+    options: options::OPTIONS,
+    takes_format: true,
+    takes_partitions: false,
+    source: Some(source::plan),
+    sink: None,
+    metadata: metadata::KEYS,
+};
+
+/// Adds the connector `webhook`.
+#[must_use]
+pub fn register(connectors: Connectors) -> Connectors {
+    connectors.with_connector(Connector::new(&SPEC).of_running(&["log.*", "idempotency.*", "signature.*"]))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now_us() -> i64 {
+    chrono::Utc::now().timestamp_micros()
+}

@@ -1,0 +1,120 @@
+//! The options of a webhook table.
+
+use std::time::Duration;
+
+use axum::http::HeaderName;
+use tiderace_base::error::Result;
+use tiderace_connect::connect::{OptionSpec, OptionType, Options};
+
+use crate::keys::KeyLimits;
+use crate::signature::Signature;
+
+pub(crate) const LOG_ENABLED: &str = "log.enabled";
+pub(crate) const LOG_SIZE: &str = "log.max-size";
+pub(crate) const ACCEPT_LOSS: &str = "log.accept-loss";
+pub(crate) const SECRET: &str = "signature.secret";
+const SIGNATURE_HEADER: &str = "signature.header";
+const KEY_HEADER: &str = "idempotency.header";
+const KEY_RETENTION: &str = "idempotency.retention";
+const KEY_COUNT: &str = "idempotency.max-keys";
+
+pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+const GITHUB_SIGNATURE: &str = "x-hub-signature-256";
+const KEYS_MAX: u64 = 10_000_000;
+
+const fn option(key: &'static str, kind: OptionType, default: Option<&'static str>, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind, default, required: false, doc }
+}
+
+pub(crate) const OPTIONS: &[OptionSpec] = &[
+    option(
+        LOG_ENABLED,
+        OptionType::Bool,
+        Some("true"),
+        "Whether requests are written to disk before they are acknowledged. Without the log, a crash loses rows.",
+    ),
+    option(
+        LOG_SIZE,
+        OptionType::Bytes,
+        Some("512 MiB"),
+        "How much the log may hold that is not in a checkpoint. Further requests get status 429.",
+    ),
+    option(
+        ACCEPT_LOSS,
+        OptionType::Text,
+        None,
+        "The value from a TR-6009 error, to start without the rows that it reports as missing.",
+    ),
+    option(KEY_HEADER, OptionType::Text, Some(IDEMPOTENCY_KEY), "The header that identifies a repeated request."),
+    option(KEY_RETENTION, OptionType::Duration, Some("24 h"), "How long an idempotency key is remembered."),
+    option(
+        KEY_COUNT,
+        OptionType::Integer,
+        Some("100000"),
+        "How many idempotency keys are remembered. The oldest are forgotten first.",
+    ),
+    option(
+        SECRET,
+        OptionType::Text,
+        None,
+        "Requests need an HMAC-SHA256 of their body with this key, instead of a role and a password.",
+    ),
+    option(
+        SIGNATURE_HEADER,
+        OptionType::Text,
+        Some(GITHUB_SIGNATURE),
+        "The header with the signature: hex or Base64, optionally after `sha256=`.",
+    ),
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// `None` if the log is switched off.
+    pub log: Option<LogSettings>,
+    pub key_header: HeaderName,
+    pub keys: KeyLimits,
+    pub signature: Option<Signature>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct LogSettings {
+    pub bytes_max: u64,
+    pub accepted_loss: Option<String>,
+}
+
+impl Settings {
+    /// Leaves options that would have no effect unread, so that the planner reports them.
+    pub fn read(options: &Options) -> Result<Self> {
+        let log = options.bool(LOG_ENABLED)?.unwrap_or(true).then(|| read_log(options)).transpose()?;
+        let signature = match options.text(SECRET) {
+            Some(secret) => Some(Signature::new(secret, read_header(options, SIGNATURE_HEADER, GITHUB_SIGNATURE)?)),
+            None => None,
+        };
+        Ok(Self { log, key_header: read_header(options, KEY_HEADER, IDEMPOTENCY_KEY)?, keys: read_keys(options)?, signature })
+    }
+}
+
+fn read_log(options: &Options) -> Result<LogSettings> {
+    let bytes_max = options.bytes(LOG_SIZE)?.unwrap_or(512 << 20);
+    if bytes_max == 0 {
+        return Err(options.invalid(LOG_SIZE, "must be greater than 0"));
+    }
+    Ok(LogSettings { bytes_max, accepted_loss: options.text(ACCEPT_LOSS).map(str::to_owned) })
+}
+
+fn read_keys(options: &Options) -> Result<KeyLimits> {
+    let retention = options.duration(KEY_RETENTION)?.unwrap_or(Duration::from_hours(24));
+    if retention.is_zero() {
+        return Err(options.invalid(KEY_RETENTION, "must be greater than 0"));
+    }
+    let count = options.integer(KEY_COUNT)?.unwrap_or(100_000);
+    if !(1..=KEYS_MAX).contains(&count) {
+        return Err(options.invalid(KEY_COUNT, format!("must be between 1 and {KEYS_MAX}")));
+    }
+    Ok(KeyLimits { retention_us: retention.as_micros().try_into().unwrap_or(i64::MAX), count_max: count as usize })
+}
+
+fn read_header(options: &Options, key: &str, default: &'static str) -> Result<HeaderName> {
+    let name = options.parsed(key, "the name of an HTTP header", |name| name.parse().ok())?;
+    Ok(name.unwrap_or_else(|| HeaderName::from_static(default)))
+}

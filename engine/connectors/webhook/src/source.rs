@@ -1,0 +1,219 @@
+//! A webhook table as a source of the job.
+
+use std::any::Any;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::{
+    ConnectorStatus, CoreInit, JobRun, Position, Ring, ScanHints, Source, SourceReader, SourceRef, TableSpec,
+};
+use tokio::sync::{Semaphore, watch};
+
+use crate::decode::BodyFormat;
+use crate::keys::Keys;
+use crate::lock;
+use crate::options::{LOG_ENABLED, LogSettings, SECRET, Settings};
+use crate::queue::{Limits, Queue, Recovered};
+use crate::reader::{IdleReader, Reader};
+use crate::record::BODY_BYTES_MAX;
+use crate::store::{Cursor, Store, StoreOptions};
+
+/// The most memory for bodies that are being received, and again for requests that the job has not read.
+const BUFFER_BYTES_MAX: usize = 64 << 20;
+
+/// A table as requests see it.
+pub(crate) struct Table {
+    pub name: String,
+    pub settings: Settings,
+    pub format: BodyFormat,
+    /// The latest run.
+    pub run: watch::Sender<Option<Arc<Run>>>,
+}
+
+/// What the requests of one run share.
+pub(crate) struct Run {
+    pub queue: Arc<Queue>,
+    pub skips_bad_records: bool,
+    /// A permit for each byte of the bodies that are being received.
+    pub body_bytes: Arc<Semaphore>,
+    /// A permit for each request that is being decoded.
+    pub decoders: Arc<Semaphore>,
+}
+
+/// What the program provides.
+#[derive(Clone, Default)]
+struct Host {
+    is_listening: bool,
+    folder: Option<PathBuf>,
+}
+
+pub(crate) struct WebhookSource {
+    pub table: Arc<Table>,
+    host: Mutex<Host>,
+    store: Mutex<Option<Arc<Store>>>,
+}
+
+pub(crate) fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
+    Ok(Arc::new(WebhookSource::new(table.name, Settings::read(table.options)?, BodyFormat::plan(table)?)))
+}
+
+impl WebhookSource {
+    fn new(name: &str, settings: Settings, format: BodyFormat) -> Self {
+        let table = Table { name: name.to_owned(), settings, format, run: watch::Sender::new(None) };
+        Self { table: Arc::new(table), host: Mutex::default(), store: Mutex::default() }
+    }
+
+    pub fn attach(&self, folder: Option<PathBuf>) {
+        *lock(&self.host) = Host { is_listening: true, folder };
+    }
+
+    pub fn check(&self, is_listening: bool, has_folder: bool) -> Result<()> {
+        let name = &self.table.name;
+        if !is_listening {
+            return Err(Diagnostic::new(Code::InvalidConfig, format!("webhook table `{name}` needs a port to receive rows"))
+                .hint("use `tiderace run --listen`, or set spec.serving on Kubernetes"));
+        }
+        if self.table.settings.log.is_some() && !has_folder { Err(self.needs_disk()) } else { Ok(()) }
+    }
+
+    fn needs_disk(&self) -> Diagnostic {
+        let message = format!(
+            "webhook table `{}` needs checkpoints and a local disk for its log, unless '{LOG_ENABLED}' is false",
+            self.table.name
+        );
+        Diagnostic::new(Code::CheckpointUnsupported, message)
+            .hint("add --checkpoint-dir FOLDER, or set spec.storage on Kubernetes")
+    }
+
+    fn open_store(&self, run: &JobRun, log: &LogSettings, memory_bytes: usize) -> Result<Store> {
+        let folder = lock(&self.host).folder.clone();
+        let (root, checkpoints) = folder.as_deref().zip(run.checkpoints.as_ref()).ok_or_else(|| self.needs_disk())?;
+        let Table { name, settings, format, .. } = &*self.table;
+        let cores = run.local_cores().len();
+        let options = StoreOptions { root, table: name, layout: format.layout(), log, keys: settings.keys, cores, memory_bytes };
+        Store::open(&options, Cursor::find(&checkpoints.positions)?.as_ref())
+    }
+
+    fn open_queue(&self, run: &JobRun, memory_bytes: usize) -> Result<Arc<Queue>> {
+        if let Some(log) = &self.table.settings.log {
+            let store = Arc::new(self.open_store(run, log, memory_bytes)?);
+            return Ok(lock(&self.store).insert(store).queue.clone());
+        }
+        let queue = Queue::new(Limits { memory_bytes, log_bytes: None }, Recovered::new(Keys::new(self.table.settings.keys)));
+        queue.open();
+        Ok(Arc::new(queue))
+    }
+
+    fn queue(&self) -> Option<Arc<Queue>> {
+        self.table.run.borrow().as_ref().map(|run| run.queue.clone())
+    }
+
+    fn store(&self) -> Option<Arc<Store>> {
+        lock(&self.store).clone()
+    }
+}
+
+impl fmt::Debug for WebhookSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WebhookSource").field("table", &self.table.name).finish_non_exhaustive()
+    }
+}
+
+impl Source for WebhookSource {
+    fn schema(&self) -> SchemaRef {
+        self.table.format.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        false
+    }
+
+    fn is_append_only(&self) -> bool {
+        true
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn with_hints(&self, hints: &ScanHints) -> Result<Option<SourceRef>> {
+        let mut format = self.table.format.clone();
+        format.hints = hints.clone();
+        Ok(Some(Arc::new(Self::new(&self.table.name, self.table.settings.clone(), format))))
+    }
+
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
+    fn redistribute(&self, positions: &[Position], cores: usize, _workers: usize) -> Result<Vec<Position>> {
+        let mut positions = positions.to_vec();
+        positions.resize(cores, Position::new());
+        Ok(positions)
+    }
+
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.end();
+        if run.worker() > 0 {
+            return Ok(());
+        }
+        let host = lock(&self.host).clone();
+        self.check(host.is_listening, host.folder.is_some())?;
+        if self.table.settings.signature.as_ref().is_some_and(|signature| signature.has_empty_secret) {
+            return Err(
+                Diagnostic::new(Code::InvalidOption, format!("option '{SECRET}' is empty")).hint("use a long random value")
+            );
+        }
+        let memory_bytes = (run.buffer_bytes / 2).clamp(2 * BODY_BYTES_MAX, BUFFER_BYTES_MAX);
+        self.table.run.send_replace(Some(Arc::new(Run {
+            queue: self.open_queue(run, memory_bytes)?,
+            skips_bad_records: run.skips_bad_records(),
+            body_bytes: Arc::new(Semaphore::new(memory_bytes)),
+            decoders: Arc::new(Semaphore::new(run.local_cores().len() + 1)),
+        })));
+        Ok(())
+    }
+
+    fn end(&self) {
+        self.queue().inspect(|queue| queue.close());
+        *lock(&self.store) = None;
+    }
+
+    fn follows_checkpoints(&self) -> bool {
+        true
+    }
+
+    fn checkpointed(&self, positions: &[Position]) -> Result<()> {
+        self.store().zip(Cursor::find(positions)?).map_or(Ok(()), |(store, cursor)| store.checkpointed(&cursor))
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.queue().map(|queue| queue.status()).unwrap_or_default()
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        if init.core.0 > 0 {
+            return Ok(Box::new(IdleReader::default()));
+        }
+        let queue = self.queue().ok_or_else(|| {
+            Diagnostic::new(Code::Unsupported, format!("webhook table `{}` can only be read by a running job", self.table.name))
+        })?;
+        Ok(Box::new(Reader::new(self.table.format.clone(), queue, self.store())))
+    }
+
+    /// [`Self::begin`] has already applied the position.
+    fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
+        self.open(init)
+    }
+}
