@@ -43,6 +43,7 @@ pub use tiderace_base::{batch, error, ids, key, time};
 pub use tiderace_connect::{connect, format, infer};
 pub use tiderace_functions::functions;
 pub use tiderace_operators::{operators, state};
+pub use tiderace_planner::plan::{FunctionError, RustFunction, TableRows};
 pub use tiderace_planner::{catalog, plan, sql};
 pub use tiderace_runtime::runtime;
 

@@ -17,7 +17,7 @@ use super::pipeline::{Pipeline, on_own_thread};
 use super::tables::Tables;
 use crate::connect::{Connectors, Secrets};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
-use crate::plan::{JobPlan, OperatorVerdict, PlanVersion, Planner, PreviousJob, RestoreOptions};
+use crate::plan::{JobPlan, OperatorVerdict, PlanVersion, Planner, PreviousJob, RestoreOptions, RustFunction};
 use crate::runtime::graph::Role;
 use crate::runtime::remote::WorkingDirectory;
 use crate::runtime::restore::{Request, Scratch, Shape, StoredCheckpoint, Target, prepare};
@@ -32,6 +32,7 @@ pub struct PipelineBuilder {
     name: String,
     cores: usize,
     connectors: Connectors,
+    functions: BTreeMap<String, RustFunction>,
     variables: BTreeMap<String, String>,
     secrets: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
@@ -71,6 +72,7 @@ impl PipelineBuilder {
             name: "pipeline".to_owned(),
             cores: 1,
             connectors: Connectors::default(),
+            functions: BTreeMap::new(),
             variables: BTreeMap::new(),
             secrets: BTreeMap::new(),
             settings: BTreeMap::new(),
@@ -104,6 +106,13 @@ impl PipelineBuilder {
     /// The connectors and formats that its tables may name; the built-in ones by default.
     pub fn connectors(mut self, connectors: Connectors) -> Self {
         self.connectors = connectors;
+        self
+    }
+
+    /// Registers the code for `CREATE FUNCTION … LANGUAGE rust AS 'name'`. Checkpoints know it only by this name, so register code
+    /// that gives other results under a new one.
+    pub fn function(mut self, name: impl Into<String>, function: RustFunction) -> Self {
+        self.functions.insert(name.into(), function);
         self
     }
 
@@ -225,6 +234,7 @@ impl PipelineBuilder {
             .cores(self.cores)
             .connectors(self.connectors.clone())
             .program(tables.clone());
+        let planner = self.functions.iter().fold(planner, |planner, (name, function)| planner.function(name, function.clone()));
         let planned = on_own_thread(|| Ok(self.plan(&planner, &made, &sql)))?;
         let (plan, restored) = planned.map_err(|e| shift_to_user_sql(e, made.len()))?;
         let options = self.job_options(&plan, restored.as_ref().map(|restored| self.checkpoint_options(&plan, restored)));

@@ -13,11 +13,13 @@ use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, LogicalPlan, Scalar
 use datafusion::prelude::SessionConfig;
 
 use super::aggregates::PlannedAggregate;
+use super::by_type::TypedRewrites;
 use super::choice::Chooser;
 use super::date_interval::DateInterval;
 use super::field_access::FieldAccess;
 use super::large::deep_syntax::Parts;
 use super::unnest::UnnestPlanner;
+use super::user_functions::registry::UserFunctions;
 use super::views::View;
 use super::window_call::WindowTvfPlanner;
 use super::{join_marker, window_functions};
@@ -26,6 +28,7 @@ use crate::error::{Code, Diagnostic};
 use crate::operators::aggregate::AggregateFunction;
 use crate::parse::types;
 use crate::settings::edition::Edition;
+use crate::settings::functions::Semantics;
 use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
 use crate::workarounds::long_product::LongProduct;
@@ -76,7 +79,8 @@ pub(crate) struct Session {
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
     type_planner: Arc<dyn TypePlanner>,
-    function_names: HashMap<String, String>,
+    pub functions: UserFunctions,
+    pub semantics: Semantics,
     zone: Zone,
 }
 
@@ -94,6 +98,9 @@ fn shared_state() -> Result<&'static SessionState> {
         if *function != AggregateFunction::Count {
             state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
         }
+    }
+    for function in super::statistics::of_jobs() {
+        state.register_udaf(Arc::new(function))?;
     }
     for function in window_functions::window_functions() {
         state.register_udwf(Arc::new(function))?;
@@ -115,7 +122,8 @@ impl Session {
             relations: HashMap::new(),
             relation_planners: vec![Arc::new(WindowTvfPlanner { zone: Zone::UTC }), Arc::new(UnnestPlanner)],
             type_planner: Arc::new(types::TideraceTypes),
-            function_names: HashMap::new(),
+            functions: UserFunctions::default(),
+            semantics: Semantics::default(),
             zone: Zone::UTC,
         })
     }
@@ -124,6 +132,14 @@ impl Session {
     pub(crate) fn set_zone(&mut self, zone: Zone) {
         self.zone = zone;
         self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
+    }
+
+    /// Applies `sql.functions` to the calls that the user wrote.
+    pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
+        match self.semantics {
+            Semantics::Postgresql => Ok(()),
+            Semantics::Flink => crate::normalize::flink::results::apply(syntax).map_err(external),
+        }
     }
 
     /// `table.local-time-zone`.
@@ -151,19 +167,12 @@ impl Session {
         self.relations.remove(name);
     }
 
-    /// `CREATE FUNCTION name AS …`: another name for a built-in. Returns the name's previous target, if any.
-    pub(crate) fn name_function(&mut self, name: &str, builtin: &str) -> Option<String> {
-        self.function_names.insert(name.to_ascii_lowercase(), builtin.to_owned())
-    }
-
-    /// `DROP FUNCTION name`: returns whether the name was defined by CREATE FUNCTION.
-    pub(crate) fn unname_function(&mut self, name: &str) -> bool {
-        self.function_names.remove(&name.to_ascii_lowercase()).is_some()
-    }
-
-    /// Whether CREATE FUNCTION has defined the name.
-    pub(crate) fn has_named_function(&self, name: &str) -> bool {
-        self.function_names.contains_key(&name.to_ascii_lowercase())
+    /// Whether a built-in function of any kind has this name.
+    pub(crate) fn is_built_in(&self, name: &str) -> bool {
+        self.state.scalar_functions().contains_key(name)
+            || self.state.aggregate_functions().contains_key(name)
+            || self.state.window_functions().contains_key(name)
+            || self.state.higher_order_functions().contains_key(name)
     }
 
     /// The columns of a table or view.
@@ -207,7 +216,7 @@ impl Session {
 
     fn function_name(&self, name: &str) -> String {
         let lower = name.to_ascii_lowercase();
-        self.function_names.get(&lower).cloned().unwrap_or(lower)
+        self.functions.alias(&lower).map_or(lower, str::to_owned)
     }
 }
 
@@ -221,8 +230,15 @@ pub(crate) fn read_as_ours(options: &mut ConfigOptions) {
 }
 
 /// Planners for expressions that DataFusion doesn't support or plans differently.
-pub(crate) fn own_planners() -> [Arc<dyn ExprPlanner>; 5] {
-    [Arc::new(Chooser), Arc::new(Parts), Arc::new(DateInterval), Arc::new(LongProduct), Arc::new(FieldAccess)]
+pub(crate) fn own_planners() -> [Arc<dyn ExprPlanner>; 6] {
+    [
+        Arc::new(Chooser),
+        Arc::new(Parts),
+        Arc::new(TypedRewrites),
+        Arc::new(DateInterval),
+        Arc::new(LongProduct),
+        Arc::new(FieldAccess),
+    ]
 }
 
 impl ContextProvider for Session {
@@ -246,7 +262,12 @@ impl ContextProvider for Session {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        self.state.scalar_functions().get(&self.function_name(name)).cloned().or_else(|| join_marker::marker(name))
+        let known = self.function_name(name);
+        self.functions
+            .get(&known)
+            .or_else(|| self.state.scalar_functions().get(&known))
+            .cloned()
+            .or_else(|| join_marker::marker(name))
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {

@@ -29,6 +29,7 @@ use crate::settings::version::PlanRule;
 use crate::settings::version::PlanVersion;
 use crate::stream::plan::StreamNode;
 use crate::stream::plan::StreamPlan;
+use crate::user_functions::modules::Modules;
 
 /// A planned job.
 #[derive(Debug)]
@@ -63,6 +64,8 @@ pub struct JobPlan {
     identity: String,
     /// What its OPTIONS hints add to the identity.
     hint_identity: String,
+    /// The WebAssembly modules of its functions.
+    pub(crate) modules: Modules,
     /// The tables that no query reads or writes.
     unused_tables: Vec<String>,
     /// For each table and sink, the options that give its rows or its position their meaning. No secrets.
@@ -133,7 +136,7 @@ impl JobPlan {
     #[must_use]
     pub fn fingerprint(&self) -> String {
         let plan = self.first_version.as_ref().filter(|_| !self.is_version_set).unwrap_or(&self.stream);
-        explain::fingerprint::render(plan)
+        self.modules.digests().fold(explain::fingerprint::render(plan), |text, (_, digest)| text + &digest)
     }
 
     /// The edition of its types and values.

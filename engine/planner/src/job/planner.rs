@@ -13,6 +13,9 @@ use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
 use crate::stream::program::{Program, WrapSource};
+use crate::user_functions::Provided;
+use crate::user_functions::modules::Modules;
+use crate::user_functions::rust::RustFunction;
 
 /// The planner thread's stack size; only the used part takes memory. A long `a OR b OR c …` is a deep tree, and trees are walked
 /// by recursion.
@@ -28,6 +31,7 @@ pub struct Planner {
     pub(crate) cores: usize,
     pub(crate) collect_results: bool,
     pub(crate) connectors: Connectors,
+    pub(crate) functions: Provided,
     pub(crate) edition: Edition,
     pub(crate) version: Option<PlanVersion>,
     pub(crate) wrap_source: Option<Arc<WrapSource>>,
@@ -109,6 +113,13 @@ impl Planner {
         self
     }
 
+    /// Registers the code for `CREATE FUNCTION … LANGUAGE rust AS 'name'`.
+    #[must_use]
+    pub fn function(mut self, name: impl Into<String>, function: RustFunction) -> Self {
+        self.functions.rust.insert(name.into(), function);
+        self
+    }
+
     /// Plans with the types and values of an edition.
     #[must_use]
     pub fn edition(mut self, edition: Edition) -> Self {
@@ -148,8 +159,13 @@ impl Planner {
         self.plan_for(self.program.as_deref().map(|program| program as &dyn Program), sql, true)
     }
 
-    pub(crate) fn definition(&self, edition: Edition, version: PlanVersion, sql: &str) -> String {
-        definition(&self.connectors, edition, Some(version), sql, &self.variables, &self.config)
+    pub(crate) fn definition(&self, edition: Edition, version: PlanVersion, sql: &str, modules: &Modules) -> String {
+        definition(&self.connectors, edition, Some(version), sql, &self.variables, &self.config_with(modules))
+    }
+
+    /// Like a setting, the content of a module is part of the job but not of its SQL.
+    pub(super) fn config_with(&self, modules: &Modules) -> BTreeMap<String, String> {
+        self.config.clone().into_iter().chain(modules.digests()).collect()
     }
 
     /// Plans on a thread with a deep stack. A panic in a library's planner fails the job, not the process.

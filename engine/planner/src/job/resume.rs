@@ -38,7 +38,7 @@ impl Planner {
         fresh: &JobPlan,
         has_checkpoint: impl Fn(&str) -> bool,
     ) -> Result<Option<JobPlan>, Diagnostics> {
-        let is_stored = |(edition, version): &Rules| has_checkpoint(&self.definition(*edition, *version, sql));
+        let is_stored = |(edition, version): &Rules| has_checkpoint(&self.definition(*edition, *version, sql, &fresh.modules));
         resumable_rules(fresh).into_iter().find(is_stored).map_or(Ok(None), |rules| self.plan_again(sql, fresh, rules))
     }
 
@@ -64,7 +64,7 @@ impl Planner {
     fn text_of(&self, sql: &str, plan: &JobPlan) -> JobText<'_> {
         let (lengths, unused_tables) = (plan.settings.lengths, plan.unused_tables.as_slice());
         let context = Context { connectors: &self.connectors, lengths, unused_tables, omits_version: true };
-        JobText::new(&context, sql, &self.variables, &self.config)
+        JobText::new(&context, sql, &self.variables, &self.config_with(&plan.modules))
     }
 
     /// The plan for checkpoints that were written with `rules`, unless it is `fresh`.
@@ -73,7 +73,7 @@ impl Planner {
             // Without state, nothing needs the old types.
             let planned = if fresh.keeps_state() { edition } else { fresh.edition };
             let plan = self.clone().edition(planned).version(version).plan(sql)?;
-            return Ok(Some(JobPlan { definition: self.definition(edition, version, sql), ..plan }));
+            return Ok(Some(JobPlan { definition: self.definition(edition, version, sql, &plan.modules), ..plan }));
         }
         (version < fresh.version).then(|| self.clone().version(version).plan(sql)).transpose()
     }
@@ -179,13 +179,13 @@ mod tests {
             (skips.clone(), job(BAD, ", 'on_error' = 'dead_letter(bad)'")),
             (job("", ", 'max-record-size' = '2mb'"), job("SET 'on_error' = 'skip';", ", 'max-record-size' = '8 MiB'")),
         ] {
-            let wanted = planner.definition(Edition::First, PlanVersion::FIRST, &before);
+            let wanted = planner.definition(Edition::First, PlanVersion::FIRST, &before, &Default::default());
             let text = planner.text_of(&after, &planner.plan(&after).unwrap());
             assert!(text.earlier_definitions().any(|definition| definition == wanted), "{after}");
         }
         let given = Planner::new().setting("time.max_future", "1 d").variable("size", "8 MiB");
         let after = job("", ", 'on_error' = 'skip', 'max-record-size' = '${size}'");
-        let wanted = planner.definition(Edition::First, PlanVersion::FIRST, &skips);
+        let wanted = planner.definition(Edition::First, PlanVersion::FIRST, &skips, &Default::default());
         assert!(given.text_of(&after, &given.plan(&after).unwrap()).earlier_definitions().any(|definition| definition == wanted));
     }
 }

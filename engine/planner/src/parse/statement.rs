@@ -6,8 +6,8 @@ use sqlparser::parser::{IsOptional, Parser};
 use sqlparser::tokenizer::Token;
 
 use super::ast::{
-    CreateFunction, CreateView, DropKind, DropObject, Explain, ExplainFormat, Insert, Set, Show, Statement, StatementKind,
-    TableRole, ViewKind,
+    CreateFunction, CreateTable, CreateView, DropKind, DropObject, Explain, ExplainFormat, Insert, Set, Show, Statement,
+    StatementKind, TableRole, ViewKind,
 };
 use super::dialect::is_end;
 use super::keyword::{closest, is_word};
@@ -44,6 +44,9 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     }
     if let Some(statement) = catalog::parse(parser, span)? {
         return Ok(statement);
+    }
+    if take_words(parser, &["CREATE", "INDEX"]) {
+        return super::index::parse(parser, span);
     }
     if take_word(parser, "CREATE") {
         return create(parser, span);
@@ -203,7 +206,7 @@ fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_pare
         "ESTIMATED_COST" | "PLAN_ADVICE" => {
             return Err(Diagnostic::new(Code::Unsupported, format!("EXPLAIN {word} is not supported"))
                 .at(span)
-                .hint("remove DISTINCT")
+                .hint(format!("remove {word}"))
                 .into());
         }
         _ => parser.expected(
@@ -249,14 +252,14 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
         return function(parser, or_replace, span);
     }
     let token = parser.peek_token();
-    const KINDS: [&str; 9] =
-        ["TABLE", "SOURCE", "SINK", "VIEW", "STREAM", "MATERIALIZED VIEW", "FUNCTION", "CATALOG", "DATABASE"];
+    const KINDS: [&str; 10] =
+        ["TABLE", "SOURCE", "SINK", "VIEW", "STREAM", "MATERIALIZED VIEW", "INDEX", "FUNCTION", "CATALOG", "DATABASE"];
     let place = next_span(parser);
-    if is_word(&token.token, "CATALOG") || is_word(&token.token, "DATABASE") {
+    if ["CATALOG", "DATABASE", "INDEX"].iter().any(|word| is_word(&token.token, word)) {
         let error = Diagnostic::new(Code::Syntax, format!("CREATE {token} takes neither OR REPLACE nor TEMPORARY"));
         return Err(error.at(place).hint(format!("write CREATE {token} IF NOT EXISTS")).into());
     }
-    if ["SCHEMA", "INDEX", "CONNECTION", "SECRET", "TYPE", "ROLE", "MODEL"].iter().any(|word| is_word(&token.token, word)) {
+    if ["SCHEMA", "UNIQUE", "CONNECTION", "SECRET", "TYPE", "ROLE", "MODEL"].iter().any(|word| is_word(&token.token, word)) {
         return Err(Diagnostic::new(Code::Unsupported, format!("CREATE {token} is not supported"))
             .at(place)
             .hint(format!("supported: CREATE {}", KINDS.join(", ")))
@@ -293,19 +296,21 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
     let start = next_span(parser);
+    if parser.peek_token_ref().token == Token::LParen {
+        return super::function::parse(parser, CreateTable { if_not_exists, or_replace, ..table::empty(name, span) });
+    }
     if !take_word(parser, "AS") {
-        let is_wasm = take_word(parser, "LANGUAGE") || parser.peek_token_ref().token == Token::LParen;
-        if !is_wasm {
-            parser.expected_ref::<()>("AS 'class' or LANGUAGE", parser.peek_token_ref())?;
+        if !take_word(parser, "LANGUAGE") {
+            parser.expected_ref::<()>("its parameters in parentheses", parser.peek_token_ref())?;
         }
-        return Err(no_own_functions(&name).at(start).into());
+        return Err(no_signature(&name).at(start).into());
     }
     let place = next_span(parser);
     let class = parser.parse_literal_string()?;
     if take_word(parser, "LANGUAGE") {
         let language = parser.next_token();
         if !["JAVA", "SCALA"].iter().any(|word| is_word(&language.token, word)) {
-            return Err(no_own_functions(&name).at(last_span(parser)).into());
+            return Err(no_signature(&name).at(last_span(parser)).into());
         }
     }
     if take_words(parser, &["USING", "JAR"]) {
@@ -322,21 +327,24 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
         }
         None => Err(Diagnostic::new(Code::UnsupportedJavaClass, format!("function {name}: cannot load Java class {class}"))
             .at(place)
-            .hint("use a built-in function; run `tiderace functions` to list them")
+            .hint("write it in SQL or WebAssembly, or use a built-in function; run `tiderace functions` to list them")
             .into()),
     }
 }
 
-fn no_own_functions(name: &ObjectName) -> Diagnostic {
-    Diagnostic::new(Code::Unsupported, format!("function {name}: user-defined functions are not supported"))
-        .hint("use a built-in function; run `tiderace functions` to list them")
+fn no_signature(name: &ObjectName) -> Diagnostic {
+    Diagnostic::new(
+        Code::Unsupported,
+        format!("function {name}: a function without parameters and a result type is not supported"),
+    )
+    .hint(format!("write {name}(a INT) RETURNS INT, then RETURN a + 1, or LANGUAGE wasm USING FILE 'module.wasm'"))
 }
 
 fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
     if is_word(&parser.peek_token_ref().token, "OVERWRITE") {
         return Err(Diagnostic::new(Code::Unsupported, "INSERT OVERWRITE is not supported")
             .at(next_span(parser))
-            .hint("write INSERT INTO")
+            .hint("INSERT INTO keeps the table's rows; to replace them, write to a new table, or upsert by a PRIMARY KEY")
             .into());
     }
     expect_word(parser, "INTO")?;
@@ -397,7 +405,7 @@ fn drop(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
         DropKind::Table(TableRole::Source)
     } else if take_word(parser, "SINK") {
         DropKind::Table(TableRole::Sink)
-    } else if take_word(parser, "FUNCTION") {
+    } else if take_word(parser, "FUNCTION") || take_words(parser, &["SYSTEM", "FUNCTION"]) {
         DropKind::Function
     } else if let Some(word) = ["CATALOG", "DATABASE"].into_iter().find(|word| take_word(parser, word)) {
         let error = Diagnostic::new(Code::Unsupported, format!("DROP {word} is not supported"));
@@ -426,6 +434,8 @@ fn show(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
         Show::Streams
     } else if take_word(parser, "FUNCTIONS") {
         Show::Functions
+    } else if take_words(parser, &["USER", "FUNCTIONS"]) {
+        super::function::show_user_functions()
     } else if take_word(parser, "CREATE") {
         if !take_words(parser, &["MATERIALIZED", "VIEW"])
             && !["TABLE", "SOURCE", "SINK", "VIEW", "STREAM"].iter().any(|word| take_word(parser, word))

@@ -6,14 +6,17 @@ use std::path::Path;
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 use super::catalog_type::{CatalogType, default_database, refuse_options};
+use super::like::Declarations;
 use super::references::{self, Access, Mode};
 use crate::connect::{Connectors, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::infer::quoted;
-use crate::parse::ast::{Statement, StatementKind};
+use crate::parse::ast::{DropKind, Statement, StatementKind};
 use crate::parse::catalog::{Action, CatalogStatement, ICEBERG};
+use crate::parse::index::CreateIndex;
+use crate::parse::like::Like;
 use crate::parse::tokens::{span_of, token_span};
-use crate::parse::{names, options_hint};
+use crate::parse::{function, names, options_hint};
 
 /// The maximum number of catalogs, and of databases in each.
 const NAMES_MAX: usize = 1000;
@@ -40,27 +43,38 @@ pub(crate) struct Namespaces {
     /// The relations that were created outside the built-in database, and whether an Iceberg catalog stores each.
     declared: BTreeMap<String, bool>,
     mode: Mode,
+    pub declarations: Declarations,
+    /// With the single names of their views.
+    pub indexes: Vec<CreateIndex>,
 }
 
 impl Namespaces {
     pub(crate) fn for_job() -> Self {
         let databases = vec!["default_database".to_owned()];
         let built_in = NamedCatalog { name: "default_catalog".to_owned(), kind: CatalogType::InMemory, databases };
-        Self { catalogs: vec![built_in], current: Database::default(), declared: BTreeMap::new(), mode: Mode::Job }
+        Self { catalogs: vec![built_in], current: Database::default(), declared: BTreeMap::new(), mode: Mode::Job, declarations: Declarations::default(), indexes: Vec::new() }
     }
 
     pub(crate) fn for_batch() -> Self {
         Self { mode: Mode::Batch, ..Self::for_job() }
     }
 
-    /// Executes a catalog statement. Returns any other statement with its names resolved.
+    /// Executes a catalog statement, or records an index. Returns any other statement with its names resolved.
     pub(crate) fn resolve(&mut self, mut statement: Statement, connectors: &Connectors) -> Result<Option<Statement>> {
         let span = statement.span;
         let located = |error: Diagnostic| Diagnostic { span: error.span.or(Some(span)), ..error };
+        super::current_database::replace(&mut statement.kind, &self.catalogs[self.current.catalog].databases[self.current.index]);
+        if function::is_carried(&statement.kind) {
+            return Ok(Some(statement));
+        }
         if let Some(own) = CatalogStatement::of(&statement.kind) {
             return self.execute(&own, connectors).map(|()| None).map_err(located);
         }
+        if let Some(index) = CreateIndex::of(&statement.kind) {
+            return self.add_index(index).map(|()| None).map_err(located);
+        }
         references::visit(&mut statement.kind, self.mode, &mut |name, access| self.refer(name, access)).map_err(located)?;
+        self.track_tables(&mut statement.kind).map_err(located)?;
         self.define(&mut statement.kind).map_err(located)?;
         Ok(Some(statement))
     }
@@ -79,6 +93,35 @@ impl Namespaces {
             None => Err(Diagnostic::new(Code::UnknownTable, format!("`{sql_name}` is not in an Iceberg catalog"))
                 .hint("write catalog.database.table; for a Delta table, give its folder instead")),
         }
+    }
+
+    fn add_index(&mut self, mut index: CreateIndex) -> Result<()> {
+        if self.mode == Mode::Batch {
+            return Err(Diagnostic::new(Code::Unsupported, "CREATE INDEX is only supported in jobs, on materialized views"));
+        }
+        references::refuse_hint(&index.view)?;
+        self.refer(&mut index.view, Access::Inspect)?;
+        self.indexes.push(index);
+        Ok(())
+    }
+
+    /// Expands `LIKE`, and keeps the tables that a later one may name.
+    fn track_tables(&mut self, kind: &mut StatementKind) -> Result<()> {
+        match kind {
+            StatementKind::CreateTable(create) => {
+                if let Some(mut like) = Like::take(create) {
+                    references::refuse_hint(&like.base)?;
+                    self.refer(&mut like.base, Access::Inspect)?;
+                    self.declarations.expand(create, &like)?;
+                }
+                let (database, mut declared) = (self.database_of(&create.name)?, create.clone());
+                self.flatten(database, &mut declared.name);
+                self.declarations.add(declared);
+            }
+            StatementKind::Drop(drop) if drop.kind != DropKind::Function => self.declarations.remove(&drop.name),
+            _ => {}
+        }
+        Ok(())
     }
 
     fn execute(&mut self, statement: &CatalogStatement<'_>, connectors: &Connectors) -> Result<()> {
@@ -183,6 +226,10 @@ impl Namespaces {
         let arguments = match (&self.catalogs[database.catalog].kind, access, is_stored) {
             (CatalogType::Iceberg(_), Access::Drop, None | Some(true)) => return Err(cannot_remove("drop", &sql_name)),
             (CatalogType::InMemory, ..) | (_, Access::Drop, _) | (_, _, Some(_)) => return Ok(()),
+            (CatalogType::Iceberg(_), _, None) if table.contains('$') => {
+                let error = Diagnostic::new(Code::Unsupported, format!("metadata tables such as `{table}` are not supported"));
+                return Err(error.at(names::span(name)).hint("read them with another tool, such as pyiceberg"));
+            }
             (CatalogType::Iceberg(_), _, None) => format!("{} --job FILE", shell_word(&sql_name)),
             (CatalogType::Delta, _, None) => "FOLDER".to_owned(),
         };

@@ -1,6 +1,8 @@
 //! Processes statements in order: definitions go into the catalog, queries become logical plans, and at the end one graph for all of them.
 
 pub(crate) mod assembly;
+mod indexes;
+mod notes;
 pub(crate) mod outputs;
 pub(crate) mod queries;
 pub(crate) mod relations;
@@ -19,6 +21,8 @@ use crate::bind::choice::arrays::ArrayUses;
 use crate::bind::context::{Leaf, LeafKind, Relation, Session};
 use crate::bind::table::{self, PlannedTable};
 use crate::bind::table_check::check_clauses;
+use crate::bind::user_functions::define::define;
+use crate::bind::user_functions::registry::Entry;
 use crate::bind::views::View;
 use crate::catalog::Catalog;
 use crate::connect::{Connectors, Options, Secrets};
@@ -30,16 +34,18 @@ use crate::explain::analyze::Analysis;
 use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
+use crate::parse::function::Definition;
 use crate::parse::names;
 use crate::qualify::namespaces::Namespaces;
 use crate::qualify::{self, Qualified};
 use crate::runtime::Tuning;
 use crate::settings::compilation::Compilation;
 use crate::settings::edition::Edition;
+use crate::settings::functions::Semantics;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::tuning;
 use crate::settings::version::{self, PlanRule, PlanVersion};
-use crate::settings::{LengthPolicy, Settings, roles, s3, text};
+use crate::settings::{LengthPolicy, Settings, flink, roles, s3, text};
 use crate::stream::program::Program;
 use crate::time::Zone;
 
@@ -54,6 +60,14 @@ enum Destination {
     Result,
     /// A materialized view or a stream.
     Shared { name: String, is_materialized: bool },
+}
+
+/// The table of `CREATE TABLE … AS` or `CREATE SINK … AS`. Its columns are those of its query.
+struct QuerySink {
+    options: Options,
+    key: Vec<usize>,
+    partitioned_by: Vec<usize>,
+    span: Span,
 }
 
 /// A query to run, planned as far as possible in isolation.
@@ -98,12 +112,13 @@ struct ScriptPlanner<'o> {
     /// Whether `SET` has chosen `checkpoint.interval`.
     is_interval_set: bool,
     tables: HashMap<String, PlannedTable>,
-    sinks_of_own_columns: HashMap<String, (Options, Vec<usize>, Span)>,
+    sinks_of_own_columns: HashMap<String, QuerySink>,
     outputs: Vec<Output>,
     /// The flag is set if the statement is also to be run.
     explains: Vec<(Vec<Output>, ExplainFormat, bool)>,
     texts: Vec<String>,
     flink_notes: FlinkNotes,
+    setting_notes: Vec<Diagnostic>,
     errors: Vec<Diagnostic>,
     /// Plain views, in the order of their statements.
     views: Vec<Arc<View>>,
@@ -157,6 +172,7 @@ fn plan_script(
     let whole = Span { start: 0, end: text.len() };
     let mut session = Session::new(edition, rules).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
+    session.semantics = Semantics::configured(&options.config);
     let mut array_uses = ArrayUses::default();
     statements.iter().flat_map(queries_of).for_each(|query| array_uses.add(&query.query));
     let mut planner = ScriptPlanner {
@@ -181,6 +197,7 @@ fn plan_script(
         explains: Vec::new(),
         texts: Vec::new(),
         flink_notes: FlinkNotes::default(),
+        setting_notes: options.config.keys().filter_map(|key| flink::note(key)).collect(),
         errors: parsed.errors,
         views: Vec::new(),
         broken: parsed.broken,
@@ -227,6 +244,9 @@ fn queries_of(statement: &Statement) -> Vec<&ast::StreamQuery> {
 
 /// The name that a statement would define.
 fn defined_name(kind: &StatementKind) -> Option<String> {
+    if let Some(function) = Definition::of(kind) {
+        return Some(function.name.value.clone());
+    }
     let name = match kind {
         StatementKind::CreateTable(create) => &create.name,
         StatementKind::CreateView(create) => &create.name,
@@ -255,6 +275,9 @@ impl ScriptPlanner<'_> {
     }
 
     fn statement(&mut self, statement: &Statement) -> Result<()> {
+        if let Some(function) = Definition::of(&statement.kind) {
+            return define(&mut self.session, &function, &self.options.functions);
+        }
         match &statement.kind {
             StatementKind::CreateTable(create) => {
                 self.prepare_replace(&create.name, create.or_replace)?;
@@ -292,18 +315,11 @@ impl ScriptPlanner<'_> {
             StatementKind::CreateSink(create) => self.create_sink(create, statement.span),
             StatementKind::CreateView(create) => self.create_view(create, statement.span),
             StatementKind::CreateFunction(create) => {
-                let name = names::last(&create.name);
-                if self.session.has_named_function(&name) {
-                    if create.if_not_exists {
-                        return Ok(());
-                    }
-                    if !create.or_replace {
-                        return Err(Diagnostic::new(Code::DuplicateName, format!("function `{name}` already exists"))
-                            .at(names::span(&create.name))
-                            .hint("choose another name, or write CREATE OR REPLACE FUNCTION"));
-                    }
+                if let Some(name) = names::last_ident(&create.name)
+                    && self.session.functions.admits(name, create.if_not_exists, create.or_replace)?
+                {
+                    self.session.functions.insert(name, Entry::Alias(create.builtin));
                 }
-                self.session.name_function(&name, create.builtin);
                 Ok(())
             }
             StatementKind::Insert(insert) => {
@@ -330,8 +346,10 @@ impl ScriptPlanner<'_> {
             }
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                self.setting_notes.extend(flink::note(&set.key).map(|note| note.at(set.key_span)));
                 self.is_interval_set |= is_checkpoint_interval(&set.key);
                 tuning::set(&mut self.tuning, &set.key, &set.value);
+                self.session.semantics = self.session.semantics.after(&set.key, &set.value);
                 self.compilation = self.compilation.after(&set.key, &set.value);
                 if set.key.eq_ignore_ascii_case(version::SETTING) {
                     self.version_setting = PlanVersion::parse(&set.value);
@@ -340,15 +358,7 @@ impl ScriptPlanner<'_> {
                 Ok(())
             }
             StatementKind::Reset(key) => self.reset(key.as_ref()),
-            StatementKind::Drop(drop) if drop.kind == DropKind::Function => {
-                let name = names::last(&drop.name);
-                if !self.session.unname_function(&name) && !drop.if_exists {
-                    return Err(Diagnostic::new(Code::UnknownFunction, format!("user-defined function `{name}` does not exist"))
-                        .at(names::span(&drop.name))
-                        .hint("built-in functions cannot be dropped; use DROP FUNCTION IF EXISTS to ignore a missing one"));
-                }
-                Ok(())
-            }
+            StatementKind::Drop(drop) if drop.kind == DropKind::Function => self.session.functions.remove(drop),
             StatementKind::Drop(drop) => {
                 if let Some(name) = self.catalog.key(&drop.name)?
                     && let Some(reader) = self.user_of(&name)
@@ -366,7 +376,7 @@ impl ScriptPlanner<'_> {
                 Ok(())
             }
             StatementKind::Show(show) => {
-                let text = self.catalog.show(show)?;
+                let text = self.session.functions.show(show).map_or_else(|| self.catalog.show(show), Ok)?;
                 self.texts.push(text);
                 Ok(())
             }
@@ -385,11 +395,13 @@ impl ScriptPlanner<'_> {
             None => {
                 self.settings = fresh;
                 self.is_interval_set = false;
+                self.session.semantics = Semantics::configured(&self.options.config);
                 self.compilation = Compilation::configured(&self.options.config);
                 self.tuning = tuning::configured(&self.options.config);
                 self.version_setting = version::configured(&self.options.config);
                 self.session.set_zone(self.settings.zone);
             }
+            Some(set) if flink::own_key(&set.key).is_none() => {}
             Some(set) => {
                 return Err(Diagnostic::new(Code::Unsupported, "RESET of a single setting is not supported")
                     .at(set.key_span)
@@ -451,10 +463,10 @@ impl ScriptPlanner<'_> {
             }
         }
         // The identity knows a table only by the last part of its name.
-        let is_unused = |name: &&String| self.user_of(name).is_none() && !self.namespaces.has_namesake(name);
+        let is_unused = |name: &&String| self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name);
         let unused_tables = self.tables.keys().filter(is_unused).cloned().collect();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
-        let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, (options, ..))| (name, options)));
+        let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
         let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
         let uids = text::uids(self.text);
         for (at, _) in
@@ -471,6 +483,9 @@ impl ScriptPlanner<'_> {
                 None
             }
         };
+        if let Some(versioned) = done.as_ref().filter(|_| self.errors.is_empty()) {
+            self.errors.extend(indexes::attach(&self.namespaces.indexes, &versioned.done.views).err());
+        }
         if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
             self.errors.push(
                 Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
@@ -487,6 +502,9 @@ impl ScriptPlanner<'_> {
                 notes.extend(warnings);
                 notes.extend(done.notes);
                 notes.extend(done.graph.link_sources());
+                notes.extend(notes::nanoseconds(self.text));
+                notes.extend(notes::own_output(&done.graph));
+                notes.extend(self.setting_notes);
                 if !self.is_interval_set && !self.options.config.keys().any(|key| is_checkpoint_interval(key)) {
                     let preferred = done.graph.sinks().iter().filter_map(|(_, sink)| sink.checkpoint_interval()).max();
                     self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
@@ -507,7 +525,8 @@ impl ScriptPlanner<'_> {
                     version,
                     is_version_set: self.version_setting.is_some(),
                     withheld,
-                    definition: self.options.definition(self.options.edition, version, self.text),
+                    definition: self.options.definition(self.options.edition, version, self.text, &self.session.functions.modules),
+                    modules: self.session.functions.modules,
                     identity: String::new(),
                     hint_identity: self.hint_identity,
                     unused_tables,
@@ -533,7 +552,7 @@ impl ScriptPlanner<'_> {
 }
 
 fn is_checkpoint_interval(key: &str) -> bool {
-    key.eq_ignore_ascii_case("checkpoint.interval")
+    flink::own_key(key).is_some_and(|key| key.eq_ignore_ascii_case("checkpoint.interval"))
 }
 
 /// The tables in the order of their statements.

@@ -120,7 +120,7 @@ pub(super) fn plan_versioned(
     let first = first.ok().map(|plan| plan.stream);
     if first.as_ref() != Some(&newest.stream) {
         (newest.version, newest.first_version) = (PlanVersion::NEWEST, first);
-        newest.definition = options.definition(options.edition, newest.version, text);
+        newest.definition = options.definition(options.edition, newest.version, text, &newest.modules);
     }
     Ok(newest)
 }

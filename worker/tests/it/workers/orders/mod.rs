@@ -484,6 +484,35 @@ fn stateless_changes_start_empty_and_leave_a_bounded_number_of_folders_and_pins(
 }
 
 #[test]
+fn a_module_that_is_changed_in_place_waits_for_the_next_change() {
+    let mut job = Deployment::new();
+    let mut numbers = Numbers::new(&job);
+    let module = job.pods.root().join("module.wat");
+    let write_module = |result: &str| {
+        // Real modules are larger than most messages between workers.
+        let padding = "x".repeat(100_000);
+        let text = format!(
+            r#"(module (memory (export "memory") 1) (data "{padding}")
+                 (func (export "tiderace_input") (param i32) (result i32) i32.const 16)
+                 (func (export "f") (param i32 i32) (result i32) {result}))"#
+        );
+        fs::write(&module, text).unwrap();
+    };
+    let function =
+        format!("CREATE FUNCTION f(n BIGINT) RETURNS BIGINT IMMUTABLE LANGUAGE wasm USING FILE '{}';", module.display());
+    let sql = function + &numbers.sql().replace("sum(id)", "f(sum(id))");
+    write_module("local.get 1");
+    job.change(&sql, (2, 1), "Stateless");
+    numbers.make_progress();
+    job.kill();
+    write_module("unreachable");
+    job.pods.start_all();
+    numbers.make_progress();
+    write_module("nop local.get 1");
+    assert_eq!(job.change(&sql, (2, 1), "Stateless")["source"], "Empty");
+}
+
+#[test]
 fn the_advice_for_a_bad_record_keeps_the_state() {
     let mut job = Deployment::new();
     let mut numbers = Numbers::new(&job);
