@@ -34,7 +34,8 @@ func main() {
 
 func parameters(conn *pgx.Conn) {
 	noon := time.Date(2024, 2, 29, 12, 0, 0, 0, time.UTC)
-	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol} {
+	modes := []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol}
+	for _, mode := range modes {
 		expect(conn, "[[7 item 7]]", "SELECT id, name FROM items WHERE id = $1 AND price = $2", mode, 7, 1.75)
 		expect(conn, "[[[1 <nil>] map[x:1]]]", "SELECT list, point FROM kinds WHERE instant = $1", mode, noon)
 	}

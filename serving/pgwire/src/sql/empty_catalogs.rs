@@ -31,7 +31,10 @@ pub(super) fn simplify<'a>(mut rest: &[Token<'a>]) -> Vec<Token<'a>> {
 
 /// The select list of `query`, if each branch of it needs a row of an empty catalog.
 fn items_if_empty<'t, 'a>(query: &'t [Token<'a>]) -> Option<Vec<&'t [Token<'a>]>> {
-    let is_empty = |branch: &&[Token<'_>]| matches!(split(branch, "from")[..], [items, from, ..] if !has_aggregate(items) && needs_empty_catalog(from));
+    let is_empty = |branch: &&[Token<'_>]| match split(branch, "from")[..] {
+        [items, from, ..] => !has_aggregate(items) && needs_empty_catalog(from),
+        _ => false,
+    };
     let items = split(&split(query, "from")[0][1..], ",");
     let has_wildcard = items.iter().any(|item| item.last().is_some_and(|last| last.is("*")));
     (!has_wildcard && split(query, "union").iter().all(is_empty)).then_some(items)
