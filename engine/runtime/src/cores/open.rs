@@ -251,8 +251,8 @@ fn start_feed(feed: &Router, core: CoreId, checkpoints: &CoreCheckpoints, states
     let next = checkpoints.version();
     feed.set_next_checkpoint(core, next);
     feed.committed(next - 1);
-    let is_edited = states.unwrap_or_default().iter().any(|node| node.is_added || !node.backfills.is_empty());
-    if is_edited { next } else { next - 1 }
+    let has_backfills = states.unwrap_or_default().iter().any(|node| !node.backfills.is_empty());
+    if has_backfills { next } else { next - 1 }
 }
 
 /// A core's instance of each node that is an operator, and the catalog of their tables.

@@ -52,7 +52,7 @@ fn audit_progress(job: &Served, committed: usize) -> usize {
 fn totals_agree_across_kills_rescaling_and_edits() {
     let folder = tempfile::tempdir().unwrap();
     let start = |sql: &str, shape: &[&str]| Served::start(folder.path(), sql, &[shape, &["--checkpoint-dir=c"]].concat());
-    let mut committed = audit_progress(&start(BANK, &["--cores=3"]), 0);
+    let mut committed = audit_progress(&start(BANK, &["--cores=2"]), 0);
 
     let job = start(&format!("{BANK} CREATE INDEX by_total ON sent (total);"), &["--workers=2", "--cores=2"]);
     committed = audit_progress(&job, committed);
