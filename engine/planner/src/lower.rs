@@ -8,7 +8,7 @@ use crate::operators::Operator;
 use crate::operators::aggregate::local_distinct::LocalDistinct;
 use crate::operators::aggregate::{DistinctCount, GroupAggregate, LocalAggregate};
 use crate::operators::chain::ChainOperator;
-use crate::operators::changelog::{DeletedKeys, RestoreMetadata, UpsertMaterialize};
+use crate::operators::changelog::{DeletedKeys, RestoreMetadata, RowTimes, UpsertMaterialize};
 use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
 use crate::operators::expiry::Expiring;
 use crate::operators::join::{EquiJoin, NetChanges};
@@ -20,7 +20,7 @@ use crate::operators::over::{ChangingOver, RunningOver};
 use crate::operators::rank::{FinalSort, FirstRows, TimeSort, TopN};
 use crate::operators::session::SessionWindows;
 use crate::operators::temporal_filter::TemporalFilter;
-use crate::operators::time_join::{AsOfJoin, IntervalJoin, Untimed};
+use crate::operators::time_join::{AsOfJoin, ChangingAsOfJoin, IntervalJoin, Untimed};
 use crate::operators::upsert_normalize::UpsertNormalize;
 use crate::operators::window::{WindowAggregate, WindowAssign};
 use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role};
@@ -70,6 +70,7 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         StreamOp::RestoreMetadata { rows, metadata } => {
             checked(move |_| RestoreMetadata::new(&schema, &rows.route, &rows.columns, &metadata, id))
         }
+        StreamOp::RowTimes { key } => checked(move |_| RowTimes::new(&schema, &key, id)),
         StreamOp::DeletedKeys(DeletedKeysOp { input, columns, key, includes_upserts }) => {
             checked(move |_| Ok(DeletedKeys::new(&input, &columns, &schema, &key, id)?.including_upserts(includes_upserts)))
         }
@@ -101,9 +102,12 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         | StreamOp::Intersect(plan)
         | StreamOp::Except(plan) => checked(move |_| Ok(EquiJoin::new(&plan, id)?.with_window_start(window_start))),
         StreamOp::IntervalJoin(plan) => checked(move |_| IntervalJoin::new(&plan, id)),
-        StreamOp::AsOfJoin(AsOfOp { plan, filter })
-        | StreamOp::TemporalProbe(AsOfOp { plan, filter })
-        | StreamOp::TemporalJoin(AsOfOp { plan, filter }) => checked(move |_| Ok(AsOfJoin::new(&plan, id)?.with_filter(filter))),
+        StreamOp::AsOfJoin(AsOfOp { plan, filter, retractions })
+        | StreamOp::TemporalProbe(AsOfOp { plan, filter, retractions })
+        | StreamOp::TemporalJoin(AsOfOp { plan, filter, retractions }) => match retractions {
+            Some((compared, consistency)) => checked(move |_| ChangingAsOfJoin::new(&plan, filter, &compared, consistency, id)),
+            None => checked(move |_| Ok(AsOfJoin::new(&plan, id)?.with_filter(filter))),
+        },
         StreamOp::LookupJoin(LookupOp { plan, deferral, .. }) | StreamOp::BroadcastJoin(LookupOp { plan, deferral, .. }) => {
             match deferral {
                 Some(deferral) => operator(move |_| DeferredLookup::new(&plan, deferral, id)),

@@ -1,14 +1,14 @@
 //! A compiled set of calls: the layout of a group's slot, the loops that add rows to it, and the results.
 
-use std::sync::Arc;
-
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{SortOptions, cast};
-use arrow::datatypes::{DataType, Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, Int32Type, SchemaRef};
 use foldhash::HashSet;
 use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
 use super::call::AggregateCall;
+use super::columns::Columns;
+use super::cursor::{Added, Cursor};
 use super::evaluate::{Evaluated, Evaluation};
 use super::exact::{EXACT_BYTES, Exact, Numeric, far_handle, is_rounded};
 use super::migrate::Gaps;
@@ -19,7 +19,6 @@ use super::state::{HANDLE_BYTES, Locals, Part, StateKind, WeightSlice};
 use super::value::{Handle, Values};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
-use crate::key::ordinal::{Numbers, View, numbers};
 use crate::key::{Keys, RowCodec};
 pub use crate::state::TableIds;
 use crate::{OpCx, SLICE_ROWS};
@@ -43,6 +42,8 @@ pub(crate) struct Source {
     pub(crate) truth: Option<usize>,
     /// A column that must not be NULL.
     pub(crate) present: Option<usize>,
+    /// An INT column that says how often a row counts; not at all unless it is positive.
+    pub(crate) frequency: Option<usize>,
     /// Only rows that add or remove a value of this set and lane.
     pub(crate) distinct: Option<(usize, usize)>,
 }
@@ -372,6 +373,7 @@ impl Aggregates {
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, set.source);
             set.apply(shard, &columns.array(set.column)?, &self.group_ids, &self.group_indexes, weights)?;
         }
+        self.update_cursors(shard, groups, &batch.weights);
         for state in &mut self.states {
             let tally = match state.kind {
                 StateKind::Entries(set) => &self.distincts[set].entry_tally,
@@ -386,6 +388,20 @@ impl Aggregates {
         self.place_best(shard, groups);
         self.merge_locals(shard, groups);
         Ok(())
+    }
+
+    fn update_cursors(&mut self, shard: &mut Shard, groups: TableId, weights: &Weights) {
+        let table = (groups, self.record_width());
+        for state in &self.states {
+            if let StateKind::SetValue { set, part } = state.kind
+                && part.has_cursor()
+            {
+                let set = &self.multisets[set];
+                let weights = weights_of(&self.resolved, &self.weights, weights, set.source);
+                let added = Added { set, weights, table, groups: &self.groups, group_indexes: &self.group_indexes };
+                added.update_cursors(shard, part, state.at, &mut self.values);
+            }
+        }
     }
 
     /// Adds partial results to their groups: row `i`, with the columns of [`partial_fields`](Self::partial_fields), belongs to the group
@@ -595,7 +611,7 @@ impl Aggregates {
                 Some(column) => columns.array(column)?.logical_nulls().filter(|n| n.null_count() > 0),
                 None => None,
             };
-            if source.filter.is_none() && source.truth.is_none() && source.distinct.is_none() && nulls.is_none() {
+            if source.filter.or(source.truth).or(source.frequency).is_none() && source.distinct.is_none() && nulls.is_none() {
                 self.resolved.push(if matches!(batch.weights, Weights::Ones(_)) { Resolved::Ones } else { Resolved::Batch });
                 continue;
             }
@@ -612,6 +628,11 @@ impl Aggregates {
                 let bits = both.as_ref().unwrap_or_else(|| flags.values());
                 for (weight, bit) in own.iter_mut().zip(bits.iter()) {
                     *weight *= i64::from(bit);
+                }
+            }
+            if let Some(column) = source.frequency {
+                for (weight, frequency) in own.iter_mut().zip(columns.array(column)?.as_primitive::<Int32Type>()) {
+                    *weight = weight.wrapping_mul(frequency.unwrap_or(0).max(0).into());
                 }
             }
             if let Some(nulls) = nulls {
@@ -676,6 +697,16 @@ impl Aggregates {
                         match part {
                             Part::First | Part::Last => self.multisets[set].end(shard, id, part == Part::Last, &mut made),
                             Part::All => self.multisets[set].all(shard, id, &mut made),
+                            Part::Rank(_) | Part::Mode => {
+                                let mut cursor = Cursor::read(&slot[at..]);
+                                made.extend_from_slice(Values::bytes(shard.point(self.values.table, 0), &old));
+                                let rows = shard.ordered(self.multisets[set].table);
+                                match part {
+                                    Part::Rank(rank) => cursor.seek_rank(rows, id, rank, &mut made),
+                                    _ => cursor.seek_mode(rows, id, &mut made),
+                                }
+                                cursor.write(&mut shard.point(groups, self.width + self.extra).value_mut(*record)[at..]);
+                            }
                         }
                         let table = shard.point(self.values.table, 0);
                         if Values::bytes(table, &old) != made {
@@ -842,49 +873,5 @@ fn weights_of<'w>(resolved: &[Resolved], own: &'w [Vec<i64>], batch: &'w Weights
         (Resolved::Own, _) => WeightSlice::Signed(&own[source]),
         (Resolved::Batch, Weights::Signed(w)) => WeightSlice::Signed(w),
         _ => WeightSlice::Ones,
-    }
-}
-
-/// The columns of a batch, converted to numbers on demand and cached.
-struct Columns<'a> {
-    rows: &'a RecordBatch,
-    plain: Vec<Option<ArrayRef>>,
-    numbers: Vec<(usize, View, Numbers)>,
-}
-
-impl<'a> Columns<'a> {
-    fn new(rows: &'a RecordBatch) -> Self {
-        Self { rows, plain: vec![None; rows.num_columns()], numbers: Vec::new() }
-    }
-
-    /// The column, with any dictionary unpacked.
-    fn array(&mut self, column: usize) -> Result<ArrayRef> {
-        if let Some(array) = &self.plain[column] {
-            return Ok(array.clone());
-        }
-        let array = self.rows.column(column);
-        let array = match array.data_type() {
-            DataType::Dictionary(_, values) => {
-                cast(array, values).map_err(|e| Diagnostic::new(Code::Internal, format!("cannot read a dictionary: {e}")))?
-            }
-            _ => Arc::clone(array),
-        };
-        self.plain[column] = Some(array.clone());
-        Ok(array)
-    }
-
-    fn booleans(&mut self, column: usize) -> Result<BooleanArray> {
-        let array = self.array(column)?;
-        let flags = array.as_boolean_opt().cloned();
-        flags.ok_or_else(|| Diagnostic::new(Code::Internal, format!("column {column} is {}, not BOOLEAN", array.data_type())))
-    }
-
-    fn numbers(&mut self, column: usize, view: View) -> Result<Numbers> {
-        if let Some((_, _, numbers)) = self.numbers.iter().find(|(c, v, _)| *c == column && *v == view) {
-            return Ok(numbers.clone());
-        }
-        let made = numbers(&self.array(column)?, view)?;
-        self.numbers.push((column, view, made.clone()));
-        Ok(made)
     }
 }

@@ -164,6 +164,7 @@ impl AggregateFunction {
                 t if t.is_integer() => Ok(DataType::Int64),
                 DataType::Decimal128(_, scale) => Ok(DataType::Decimal128(38, *scale)),
                 t if t.is_floating() => Ok(DataType::Float64),
+                t @ DataType::Duration(_) => Ok(t.clone()),
                 _ => Err(refuse()),
             },
             Self::Avg => match only()? {
@@ -173,6 +174,7 @@ impl AggregateFunction {
                     Ok(DataType::Decimal128(38, AVG_SCALE.max(*scale).min((38 - integer_digits) as i8)))
                 }
                 t if t.is_floating() => Ok(DataType::Float64),
+                t @ DataType::Duration(_) => Ok(t.clone()),
                 _ => Err(refuse()),
             },
             Self::Min | Self::Max => Ok(only()?.clone()),
@@ -223,9 +225,9 @@ pub struct AggregateCall {
     pub order_by: Vec<(usize, SortOptions)>,
     /// Whether `first_value`, `last_value` and `array_agg` also ignore NULL arguments.
     pub ignore_nulls: bool,
-    /// Constant arguments: the separator of `string_agg`.
+    /// Constant arguments: the separator of `string_agg`, or the [statistic](Self::statistic) to compute instead of an array.
     pub constants: Vec<ScalarValue>,
-    /// The result's name and type, according to [`AggregateFunction::return_type`].
+    /// The result's name and type, according to [`return_type`](Self::return_type).
     pub output: FieldRef,
 }
 

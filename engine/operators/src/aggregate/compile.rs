@@ -6,10 +6,12 @@ use datafusion::common::ScalarValue;
 
 use super::aggregates::{Aggregates, Source, State};
 use super::call::{AggregateCall, AggregateFunction, plain};
+use super::cursor::Rank;
 use super::evaluate::Evaluation;
 use super::exact::Numeric;
 use super::sets::{DistinctSet, LANES_MAX, Multiset, SketchSet};
 use super::state::{Part, StateKind};
+use super::statistic::Statistic;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::RowCodec;
 use crate::key::ordinal::{View, ordinal_of};
@@ -100,6 +102,53 @@ impl Aggregates {
         Ok(Evaluation::Row { handle, codec, result })
     }
 
+    /// The columns of `call` must have passed [`AggregateCall::return_type`].
+    fn statistic(
+        &mut self,
+        statistic: Statistic,
+        call: &AggregateCall,
+        present: Source,
+        result: DataType,
+        tables: &mut TableIds,
+    ) -> Result<Evaluation> {
+        let column = call.args[0];
+        Ok(match statistic {
+            Statistic::PercentileCont | Statistic::PercentileDisc | Statistic::Median | Statistic::Mode => {
+                let order = vec![(column, SortOptions { descending: call.is_descending(), ..ASCENDING })];
+                let codec = self.codec(&order)?;
+                let set = self.multiset(order, Source { frequency: call.args.get(1).copied(), ..present }, tables)?;
+                let mut read = |part| self.state(StateKind::SetValue { set, part }, Source::default());
+                if statistic == Statistic::Mode {
+                    return Ok(Evaluation::Row { handle: read(Part::Mode), codec, result });
+                }
+                let rank = Rank { fraction: call.fraction(), is_discrete: statistic == Statistic::PercentileDisc };
+                let is_median = statistic == Statistic::Median;
+                Evaluation::Percentile { handle: read(Part::Rank(rank)), codec, result, rank, is_median }
+            }
+            Statistic::BitAnd | Statistic::BitOr | Statistic::BitXor => {
+                let is_set: fn(i64, i64) -> bool = match statistic {
+                    Statistic::BitAnd => |ones, rows| ones == rows,
+                    Statistic::BitOr => |ones, _| ones != 0,
+                    _ => |ones, _| ones % 2 != 0,
+                };
+                let (count, bits) = (self.state(StateKind::Count, present), 8 * result.primitive_width().unwrap_or(8));
+                Evaluation::Bits { ones: self.state(StateKind::Bits { column, bits }, present), count, bits, is_set }
+            }
+            Statistic::Pairs(function) => {
+                let moments = |at: usize| StateKind::Moments { column: call.args[at], of: Numeric::Float };
+                let kinds = [moments(0), moments(1), StateKind::SumFloat(call.args[2]), StateKind::SumFloat(call.args[3])];
+                Evaluation::Pairs { sums: kinds.map(|kind| self.state(kind, present)), function }
+            }
+            Statistic::IntervalSum => {
+                let count = self.state(StateKind::Count, present);
+                Evaluation::SumInterval {
+                    sums: [0, 1, 2].map(|at| self.state(StateKind::SumInteger(call.args[at]), present)),
+                    count,
+                }
+            }
+        })
+    }
+
     pub(super) fn compile(&mut self, call: &AggregateCall, tables: &mut TableIds) -> Result<Evaluation> {
         use AggregateFunction as F;
         let columns = self.input.fields().len();
@@ -117,7 +166,7 @@ impl Aggregates {
         }
         let name = call.function.name();
         let types: Vec<DataType> = call.args.iter().map(|c| plain(self.input.field(*c).data_type()).clone()).collect();
-        let result = call.function.return_type(&types)?;
+        let result = call.return_type(&types)?;
         let declared = plain(call.output.data_type());
         let fits = match (declared, &result) {
             (DataType::List(have), DataType::List(want)) if call.function == F::ArrayAgg => have.data_type() == want.data_type(),
@@ -142,9 +191,12 @@ impl Aggregates {
         let mut present = Source { present: Some(column), ..rows };
         let cares_for_multiplicity =
             matches!(call.function, F::Count | F::Sum | F::Avg | F::VarPop | F::VarSamp | F::StddevPop | F::StddevSamp);
-        if call.distinct && cares_for_multiplicity {
+        if call.distinct && (cares_for_multiplicity || call.statistic().is_some()) {
             let distinct = Some(self.distinct(column, call.filter, tables)?);
             present = Source { filter: None, distinct, ..present };
+        }
+        if let Some(statistic) = call.statistic() {
+            return self.statistic(statistic, call, present, result, tables);
         }
         Ok(match call.function {
             F::Count => Evaluation::Count { count: self.state(StateKind::Count, present) },
@@ -157,11 +209,13 @@ impl Aggregates {
                     Evaluation::AverageDecimal { sum, count, digits: digits_to_add(&first, &result), result }
                 }
             }
-            F::Sum | F::Avg if first.is_integer() => {
+            F::Sum | F::Avg if first.is_integer() || matches!(first, DataType::Duration(_)) => {
                 let count = self.state(StateKind::Count, present);
                 let sum = self.state(StateKind::SumInteger(column), present);
                 if call.function == F::Sum {
                     Evaluation::SumInteger { sum, count }
+                } else if matches!(first, DataType::Duration(_)) {
+                    Evaluation::AverageDuration { sum, count }
                 } else {
                     Evaluation::AverageInteger { sum, count, digits: digits_to_add(&first, &result), result }
                 }

@@ -129,15 +129,22 @@ impl Digits {
 
     /// `count · squares − sum²`.
     pub(super) fn spread(count: i64, sum: &Self, squares: &Self) -> Option<(bool, Magnitude)> {
-        let (mut sum, mut squares) = (sum.clone(), squares.clone());
-        sum.carry();
-        squares.carry();
+        Self::joint_spread(count, [sum, sum], squares)
+    }
+
+    /// `count · products − sums[0] · sums[1]`.
+    pub(super) fn joint_spread(count: i64, sums: [&Self; 2], products: &Self) -> Option<(bool, Magnitude)> {
+        let [sum, other, products] = [sums[0], sums[1], products].map(|number| {
+            let mut number = number.clone();
+            number.carry();
+            number
+        });
         let mut spread = vec![0_i128; 2 * DIGITS];
-        for (i, digit) in squares.digits.iter().enumerate() {
+        for (i, digit) in products.digits.iter().enumerate() {
             spread[i + POINT] += i128::from(*digit) * i128::from(count);
         }
         for (i, a) in sum.digits.iter().enumerate().filter(|(_, a)| **a != 0) {
-            for (j, b) in sum.digits.iter().enumerate() {
+            for (j, b) in other.digits.iter().enumerate() {
                 spread[i + j] -= i128::from(*a) * i128::from(*b);
             }
         }

@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int64Array, ListArray, StringArray, UInt32Array,
-    new_null_array,
+    ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int64Array, IntervalMonthDayNanoArray, ListArray,
+    StringArray, UInt32Array, new_null_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{cast, take};
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano};
 use tiderace_storage::PointTable;
 
+use super::comoments::{Comoments, PairFunction};
+use super::cursor::{Cursor, Rank, neighbours};
 use super::exact::{Numeric, sum_of, variance_of};
 use super::numeric::{DECIMAL_END, I192, array};
-use super::state::{HANDLE_BYTES, unrank64, unrank128};
+use super::percentile::{between, continuous_position};
+use super::state::{HANDLE_BYTES, counts_in, unrank64, unrank128};
 use super::value::Values;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::RowCodec;
@@ -68,6 +71,34 @@ pub(crate) enum Evaluation {
         count: usize,
         digits: u32,
         result: DataType,
+    },
+    /// Rounded towards zero.
+    AverageDuration {
+        sum: usize,
+        count: usize,
+    },
+    /// Months, days and nanoseconds.
+    SumInterval {
+        sums: [usize; 3],
+        count: usize,
+    },
+    Bits {
+        ones: usize,
+        count: usize,
+        bits: usize,
+        /// Whether the result has a bit, given how many rows have it and how many there are.
+        is_set: fn(i64, i64) -> bool,
+    },
+    Pairs {
+        sums: [usize; 4],
+        function: PairFunction,
+    },
+    Percentile {
+        handle: usize,
+        codec: RowCodec,
+        result: DataType,
+        rank: Rank,
+        is_median: bool,
     },
     Variance {
         moments: usize,
@@ -134,6 +165,28 @@ fn last_column(codec: &RowCodec, rows: &[&[u8]]) -> Result<ArrayRef> {
     columns.pop().ok_or_else(|| Diagnostic::new(Code::Internal, "a row without columns"))
 }
 
+/// Like [`last_column`], with NULL for an empty row.
+fn last_or_null<'r>(codec: &RowCodec, all: impl Iterator<Item = &'r [u8]>, result: &DataType) -> Result<ArrayRef> {
+    let mut rows = Vec::new();
+    let index = |row: &'r [u8]| {
+        (!row.is_empty()).then(|| {
+            rows.push(row);
+            rows.len() as u32 - 1
+        })
+    };
+    let indices: UInt32Array = all.map(index).collect();
+    if rows.is_empty() {
+        return Ok(new_null_array(result, indices.len()));
+    }
+    take(&last_column(codec, &rows)?, &indices, None).map_err(Diagnostic::internal)
+}
+
+/// The interval of three sums, if they fit.
+fn interval(slot: &[u8], sums: [usize; 3]) -> Option<IntervalMonthDayNano> {
+    let [months, days, nanoseconds] = sums.map(|at| i128::from_le_bytes(array(slot, at)));
+    Some(IntervalMonthDayNano::new(months.try_into().ok()?, days.try_into().ok()?, nanoseconds.try_into().ok()?))
+}
+
 impl Evaluation {
     /// The offset of the state with its value, and of the count of that state's rows if it needs one.
     pub(crate) fn states(&self) -> (usize, Option<usize>) {
@@ -143,11 +196,16 @@ impl Evaluation {
             | Self::SumFloat { sum: value, count, .. }
             | Self::AverageInteger { sum: value, count, .. }
             | Self::AverageDecimal { sum: value, count, .. }
+            | Self::AverageDuration { sum: value, count }
+            | Self::SumInterval { sums: [value, ..], count }
+            | Self::Bits { ones: value, count, .. }
             | Self::Boolean { truths: value, count, .. }
             | Self::Extremum64 { best: value, count, .. }
             | Self::Extremum128 { best: value, count, .. } => (*value, Some(*count)),
             Self::Count { count: value }
             | Self::Variance { moments: value, .. }
+            | Self::Pairs { sums: [value, ..], .. }
+            | Self::Percentile { handle: value, .. }
             | Self::Row { handle: value, .. }
             | Self::List { handle: value, .. }
             | Self::Joined { handle: value, .. } => (*value, None),
@@ -169,13 +227,18 @@ impl Evaluation {
             | Self::SumFloat { sum: a, count: b, .. }
             | Self::AverageInteger { sum: a, count: b, .. }
             | Self::AverageDecimal { sum: a, count: b, .. }
+            | Self::AverageDuration { sum: a, count: b }
+            | Self::Bits { ones: a, count: b, .. }
             | Self::Boolean { truths: a, count: b, .. }
             | Self::Extremum64 { best: a, count: b, .. }
             | Self::Extremum128 { best: a, count: b, .. } => {
                 *a += by;
                 *b += if *b > 0 { by } else { 0 };
             }
+            Self::SumInterval { sums, count } => sums.iter_mut().chain([count]).filter(|at| **at > 0).for_each(|at| *at += by),
+            Self::Pairs { sums, .. } => sums.iter_mut().for_each(|at| *at += by),
             Self::Variance { moments: a, .. }
+            | Self::Percentile { handle: a, .. }
             | Self::Row { handle: a, .. }
             | Self::List { handle: a, .. }
             | Self::Joined { handle: a, .. } => *a += by,
@@ -260,21 +323,34 @@ impl Evaluation {
                 let ordinals: Vec<i128> = each().map(|s| unrank128(u128::from_le_bytes(array(s, *best)), *least)).collect();
                 from_ordinals128(&ordinals, nulls(*count), result)?
             }
-            Self::Row { handle, codec, result } => {
-                let mut rows = Vec::new();
-                let indices: UInt32Array = each()
-                    .map(|s| {
-                        let row = Values::bytes(values, &s[*handle..*handle + HANDLE_BYTES]);
-                        (!row.is_empty()).then(|| {
-                            rows.push(row);
-                            rows.len() as u32 - 1
-                        })
-                    })
-                    .collect();
-                if rows.is_empty() {
-                    return Ok(new_null_array(result, indices.len()));
+            Self::AverageDuration { sum, count } => {
+                longs(checked(*count, &|s, n| Some(i128::from_le_bytes(array(s, *sum)) / i128::from(n))))
+            }
+            Self::SumInterval { sums, count } => {
+                let fitting = checked(*count, &|s, _| interval(s, *sums).map(|_| 0));
+                let column = each().zip(fitting).map(|(s, fits)| fits.and(interval(s, *sums)));
+                Arc::new(column.collect::<IntervalMonthDayNanoArray>())
+            }
+            Self::Bits { ones, count, bits, is_set } => longs(checked(*count, &|s, n| {
+                let counts = counts_in(&s[*ones..][..8 * bits]).enumerate();
+                let word = counts.fold(0, |word, (bit, ones)| word | i128::from(is_set(ones, n)) << bit);
+                // Extend the sign.
+                Some(word << (128 - bits) >> (128 - bits))
+            })),
+            Self::Pairs { sums, function } => {
+                Arc::new(each().map(|s| Comoments::read(s, *sums, values).evaluate(*function)).collect::<Float64Array>())
+            }
+            Self::Percentile { handle, codec, result, rank, is_median } => {
+                let side =
+                    |at: usize| last_or_null(codec, each().map(|s| neighbours(Values::bytes(values, &s[*handle..]))[at]), result);
+                if rank.is_discrete {
+                    return side(0);
                 }
-                take(&last_column(codec, &rows)?, &indices, None).map_err(Diagnostic::internal)?
+                let parts = each().map(|s| continuous_position(rank.fraction, Cursor::read(&s[*handle..]).total.max(1)).1);
+                between(&side(0)?, &side(1)?, &parts.collect::<Vec<_>>(), *is_median)?
+            }
+            Self::Row { handle, codec, result } => {
+                last_or_null(codec, each().map(|s| Values::bytes(values, &s[*handle..*handle + HANDLE_BYTES])), result)?
             }
             Self::List { handle, codec, item, once } => {
                 let (mut rows, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());

@@ -525,6 +525,17 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         Self { count: long(1), form: head[0], far: Some(Box::new(far)), ..Self::default() }
     }
 
+    /// The number of values and their sum; `None` unless all are finite.
+    pub(super) fn digits(&self) -> Option<(i64, Digits)> {
+        let mut sum = match self.far.as_deref() {
+            Some(far) if far.nan | far.positive | far.negative != 0 => return None,
+            Some(far) => far.sum.clone(),
+            None => Digits::default(),
+        };
+        sum.add(self.sum.unsigned_abs(), self.exponent, self.sum < 0);
+        Some((self.count, sum))
+    }
+
     /// The sum divided by a positive integer, as the nearest double.
     pub fn over(&self, divisor: i64) -> f64 {
         let far = self.far.as_deref();

@@ -7,7 +7,11 @@
 
 pub mod aggregates;
 pub mod call;
+mod columns;
+#[doc(hidden)]
+pub mod comoments;
 mod compile;
+mod cursor;
 mod digits;
 mod doubled;
 pub mod evaluate;
@@ -18,12 +22,16 @@ pub mod local_distinct;
 pub(crate) mod migrate;
 mod numbers;
 pub(crate) mod numeric;
+#[doc(hidden)]
+pub mod percentile;
 pub mod phases;
 mod recent;
 mod rounding;
 mod sets;
 mod sketch;
 mod state;
+#[doc(hidden)]
+pub mod statistic;
 mod value;
 
 pub use aggregates::{Aggregates, TableIds};

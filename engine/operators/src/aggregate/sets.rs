@@ -334,7 +334,8 @@ pub(crate) struct Multiset {
     pub(crate) source: usize,
     pub(crate) table: TableId,
     pub(crate) codec: RowCodec,
-    keys: Keys,
+    /// The keys of the last batch.
+    pub(super) keys: Keys,
     /// Entries with a negative weight, by group of the batch.
     pub(crate) negative_tally: Vec<i64>,
 }

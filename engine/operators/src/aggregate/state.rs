@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray, BinaryBuilder, Decimal128Arra
 use arrow::datatypes::{DataType, Decimal128Type, Field, Int64Type, UInt64Type};
 use tiderace_storage::PointTable;
 
+use super::cursor::{CURSOR_BYTES, Rank};
 use super::exact::{EXACT_BYTES, Exact, Numeric};
 use super::numeric::{I192, array};
 use super::value::Values;
@@ -25,6 +26,8 @@ pub(crate) enum StateKind {
     SumFloat(usize),
     /// Count, sum and sum of squares.
     Moments { column: usize, of: Numeric },
+    /// For each of the `bits` of an integer, the weight of the rows that have it.
+    Bits { column: usize, bits: usize },
     /// The greatest ordinal, or the least (`least`), of rows that are never retracted. Encoded so that all-zero bytes rank
     /// lowest.
     Extremum64 { column: usize, least: bool },
@@ -45,11 +48,20 @@ pub(crate) enum StateKind {
 }
 
 /// What is read from a multiset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Part {
     First,
     Last,
     All,
+    Rank(Rank),
+    Mode,
+}
+
+impl Part {
+    /// Whether a [cursor](super::cursor) follows the handle.
+    pub(crate) fn has_cursor(self) -> bool {
+        matches!(self, Self::Rank(_) | Self::Mode)
+    }
 }
 
 /// A handle into the value table; see [`super::value`].
@@ -63,6 +75,8 @@ impl StateKind {
             Self::SumInteger(_) | Self::Extremum128 { .. } => 16,
             Self::SumDecimal(_) => I192::BYTES,
             Self::SumFloat(_) | Self::Moments { .. } => EXACT_BYTES,
+            Self::Bits { bits, .. } => 8 * bits,
+            Self::SetValue { part, .. } if part.has_cursor() => CURSOR_BYTES,
             Self::Best { .. } | Self::SetValue { .. } => HANDLE_BYTES,
         }
     }
@@ -83,7 +97,9 @@ impl StateKind {
     /// The column it reads, and how.
     pub(crate) fn view(&self) -> Option<(usize, View)> {
         match self {
-            Self::SumInteger(column) | Self::Extremum64 { column, .. } => Some((*column, View::Ordinal64)),
+            Self::SumInteger(column) | Self::Extremum64 { column, .. } | Self::Bits { column, .. } => {
+                Some((*column, View::Ordinal64))
+            }
             Self::SumDecimal(column) | Self::Extremum128 { column, .. } => Some((*column, View::Ordinal128)),
             Self::SumFloat(column) | Self::Moments { column, of: Numeric::Float } => Some((*column, View::Float)),
             Self::Moments { column, of: Numeric::Whole } => Some((*column, View::Ordinal64)),
@@ -99,7 +115,7 @@ impl StateKind {
             Self::SumInteger(_) | Self::Extremum128 { .. } => vec![DataType::Decimal128(38, 0)],
             Self::SumDecimal(_) => vec![DataType::Decimal128(38, 0), DataType::Int64],
             Self::Extremum64 { .. } => vec![DataType::UInt64],
-            Self::SumFloat(_) | Self::Moments { .. } | Self::Best { .. } => vec![DataType::Binary],
+            Self::SumFloat(_) | Self::Moments { .. } | Self::Best { .. } | Self::Bits { .. } => vec![DataType::Binary],
             Self::Entries(_) | Self::NegativeValues(_) | Self::NegativeRows(_) | Self::SetValue { .. } | Self::Estimate(_) => {
                 Vec::new()
             }
@@ -148,6 +164,7 @@ impl StateKind {
                 let best = u128::from_le_bytes(array(into, at)).max(u128::from_le_bytes(array(from, at)));
                 into[at..at + 16].copy_from_slice(&best.to_le_bytes());
             }
+            Self::Bits { .. } => add_counts(counts_in(&from[at..at + self.width()]), &mut into[at..]),
             // Best rows are compared by their bytes, which are stored elsewhere; sets don't merge.
             _ => {}
         }
@@ -162,6 +179,7 @@ impl StateKind {
             Self::Moments { .. } => Locals::Moments(Vec::new()),
             Self::Extremum64 { .. } => Locals::Greatest64(Vec::new()),
             Self::Extremum128 { .. } => Locals::Greatest128(Vec::new()),
+            Self::Bits { bits, .. } => Locals::Bits(Vec::new(), *bits),
             Self::Best { .. } => Locals::Row(Vec::new()),
             Self::SetValue { .. } | Self::Estimate(_) => Locals::Nothing,
         }
@@ -187,7 +205,20 @@ pub(crate) enum Locals {
     Greatest128(Vec<u128>),
     /// The index of the best row so far, plus one.
     Row(Vec<u32>),
+    /// The counts of all groups, and how many each has.
+    Bits(Vec<i64>, usize),
     Nothing,
+}
+
+/// The counts of a [`StateKind::Bits`], from the lowest bit.
+pub(super) fn counts_in(state: &[u8]) -> impl Iterator<Item = i64> {
+    state.as_chunks::<8>().0.iter().map(|count| i64::from_le_bytes(*count))
+}
+
+fn add_counts(counts: impl Iterator<Item = i64>, state: &mut [u8]) {
+    for (count, sum) in counts.zip(state.as_chunks_mut::<8>().0) {
+        *sum = i64::from_le_bytes(*sum).wrapping_add(count).to_le_bytes();
+    }
 }
 
 /// Maps an ordinal so that 0 is least and larger is better.
@@ -243,6 +274,7 @@ impl Locals {
             Self::Moments(v) => fill(v, count),
             Self::Greatest64(v) => fill(v, count),
             Self::Greatest128(v) => fill(v, count),
+            Self::Bits(v, bits) => fill(v, count * *bits),
             Self::Row(v) => fill(v, count),
             Self::Nothing => {}
         }
@@ -259,6 +291,14 @@ impl Locals {
             (Self::Integer(sums), _) => {
                 let values = &integers()[..rows];
                 each_row(groups, weights, |r, g, w| sums[g] = sums[g].wrapping_add(i128::from(values[r]) * i128::from(w)));
+            }
+            (Self::Bits(counts, bits), _) => {
+                let values = &integers()[..rows];
+                each_row(groups, weights, |r, g, w| {
+                    for (bit, count) in counts[g * *bits..][..*bits].iter_mut().enumerate() {
+                        *count = count.wrapping_add(w * (values[r] >> bit & 1));
+                    }
+                });
             }
             (Self::Decimal(sums), _) => {
                 let values = &wide()[..rows];
@@ -345,6 +385,7 @@ impl Locals {
             Self::Greatest64(v) => v[local] == 0,
             Self::Greatest128(v) => v[local] == 0,
             Self::Row(v) => v[local] == 0,
+            Self::Bits(v, bits) => v[local * bits..][..*bits].iter().all(|count| *count == 0),
             Self::Nothing => true,
         }
     }
@@ -373,6 +414,7 @@ impl Locals {
                 let best = u128::from_le_bytes(array(slot, at)).max(v[local]);
                 slot[at..at + 16].copy_from_slice(&best.to_le_bytes());
             }
+            Self::Bits(v, bits) => add_counts(v[local * bits..][..*bits].iter().copied(), &mut slot[at..]),
             Self::Row(_) | Self::Nothing => {}
         }
         true
@@ -420,6 +462,10 @@ impl Locals {
             Self::Moments(v) => out.push(exacts(&v[..count])),
             Self::Greatest64(v) => out.push(Arc::new(UInt64Array::from_iter_values(v[..count].iter().copied()))),
             Self::Greatest128(v) => out.push(wides(v[..count].iter().map(|r| *r as i128))),
+            Self::Bits(v, bits) => {
+                let bytes: Vec<u8> = v[..count * bits].iter().flat_map(|count| count.to_le_bytes()).collect();
+                out.push(Arc::new(BinaryArray::from_iter_values(bytes.chunks_exact(8 * bits))));
+            }
             Self::Row(v) => {
                 let rows = v[..count].iter().map(|r| r.checked_sub(1).map(&best));
                 out.push(Arc::new(BinaryArray::from_iter(rows)));
@@ -472,6 +518,15 @@ impl Locals {
             Self::Greatest128(best) => {
                 let values = wide(0);
                 each_row(groups, WeightSlice::Ones, |r, g, _| best[g] = best[g].max(values[r] as u128));
+                1
+            }
+            Self::Bits(counts, bits) => {
+                let values = columns[0].as_binary::<i32>();
+                each_row(groups, WeightSlice::Ones, |r, g, _| {
+                    for (sum, count) in counts[g * *bits..].iter_mut().zip(counts_in(values.value(r))) {
+                        *sum = sum.wrapping_add(count);
+                    }
+                });
                 1
             }
             Self::Row(_) => 1,

@@ -2,11 +2,13 @@
 
 mod deleted_keys;
 mod restore_metadata;
+mod row_times;
 mod unchanged;
 mod upsert_materialize;
 
 pub use deleted_keys::{DELETE_BY_KEY, DeletedKeys};
 pub use restore_metadata::RestoreMetadata;
+pub use row_times::RowTimes;
 pub use unchanged::Unchanged;
 pub use upsert_materialize::{SinkInput, UpsertMaterialize};
 

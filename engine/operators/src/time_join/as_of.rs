@@ -9,22 +9,22 @@
 //! ```
 //! So older versions need no cleanup, and each result is final.
 
+pub(super) mod joined;
 mod migration;
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray, UInt32Array};
+use arrow::array::{Array, AsArray};
 use arrow::datatypes::SchemaRef;
 use tiderace_storage::{Shard, TableId};
 
+use self::joined::{Joined, output_rows};
 use super::input::{Arrival, Side, damaged, step_rows, take_single_rows};
-use super::{Clock, Condition, JoinInput, LEFT, LateRows, RIGHT, assemble, late, taken};
+use super::{Clock, Condition, JoinInput, LEFT, LateRows, RIGHT, late};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::NodeId;
 use crate::key::Keys;
 use crate::state::{Consistency, Due, Rows, StoredState, Tables, Timers, ordered_key, time_bytes, time_of};
-use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 
 /// Which right row a left row is joined with. Among rows with equal times, the last to arrive wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Versions {
     Changes(Consistency),
 }
 
-/// The plan of an [`AsOfJoin`]. The left input is append-only, and so is the output.
+/// The plan of an [`AsOfJoin`], or of a [`ChangingAsOfJoin`](super::ChangingAsOfJoin).
 #[derive(Clone, Debug, PartialEq)]
 pub struct AsOfPlan {
     /// Left and right.
@@ -160,32 +160,7 @@ impl Queue {
     }
 }
 
-/// Results of one call.
-#[derive(Default)]
-struct Joined {
-    left: Rows,
-    /// For each left row: the time it looked up, and which of `right` it matched.
-    times: Vec<i64>,
-    partners: Vec<Option<u32>>,
-    right: Rows,
-}
-
-impl Joined {
-    fn push(&mut self, left: &[u8], time_us: i64, version: Option<&[u8]>) {
-        self.left.push(left);
-        self.times.push(time_us);
-        self.partners.push(version.map(|_| self.right.len() as u32));
-        if let Some(version) = version {
-            self.right.push(&version[8..]);
-        }
-    }
-
-    fn is_full(&self) -> bool {
-        self.left.len() >= SLICE_ROWS || self.left.byte_len() + self.right.byte_len() >= SLICE_BYTES
-    }
-}
-
-/// The operator of ASOF joins, temporal joins and temporal probes.
+/// The operator of ASOF joins, temporal joins and temporal probes. The left input is append-only, and so is the output.
 pub struct AsOfJoin {
     plan: AsOfPlan,
     /// See [`Self::with_filter`].
@@ -400,52 +375,6 @@ impl AsOfJoin {
         }
         Ok(Progress::More)
     }
-
-    fn emit(&self, joined: Joined, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let Joined { left, mut times, mut partners, right } = joined;
-        if left.is_empty() {
-            return Ok(());
-        }
-        let with_partner = |partners: &[Option<u32>]| -> UInt32Array {
-            UInt32Array::from_iter_values((0..partners.len() as u32).filter(|row| partners[*row as usize].is_some()))
-        };
-        let mut columns = self.sides[LEFT].format.decode_columns(left.iter())?;
-        let mut versions = self.sides[RIGHT].format.decode_columns(right.iter())?;
-        if let Some(condition) = &self.plan.condition {
-            let rows = with_partner(&partners);
-            let pairs = [taken(&columns, &rows)?, versions.clone()].concat();
-            partners.fill(None);
-            for pair in condition.passing(pairs, rows.len(), cx)? {
-                partners[rows.value(pair as usize) as usize] = Some(pair);
-            }
-        }
-        if partners.contains(&None) {
-            if !self.plan.is_outer {
-                let rows = with_partner(&partners);
-                columns = taken(&columns, &rows)?;
-                times = rows.values().iter().map(|row| times[*row as usize]).collect();
-                partners.retain(Option::is_some);
-            }
-            versions = taken(&versions, &partners.into())?;
-        }
-        columns.extend(versions);
-        self.emit_columns(columns, times, out)
-    }
-
-    /// Emits the columns of both sides; `times` are the left rows' lookup times.
-    fn emit_columns(&self, mut columns: Vec<ArrayRef>, times: Vec<i64>, out: &mut Output) -> Result<()> {
-        let (count, left) = (times.len(), &self.plan.inputs[LEFT]);
-        if let Some(at) = left.time.filter(|_| self.plan.shows_offsets) {
-            let own = left.times(&columns, count)?;
-            let offsets_ms =
-                Int64Array::from_iter_values(times.iter().zip(&own).map(|(asked, own)| asked.wrapping_sub(*own) / 1000));
-            let asked = TimestampMicrosecondArray::new(times.into(), columns[at].nulls().cloned());
-            let asked = asked.with_data_type(columns[at].data_type().clone());
-            columns.extend([Arc::new(offsets_ms) as ArrayRef, Arc::new(asked)]);
-        }
-        out.emit(PORT_MAIN, DeltaBatch::append(assemble(&self.plan.output, columns, count)?));
-        Ok(())
-    }
 }
 
 impl Operator for AsOfJoin {
@@ -491,7 +420,8 @@ impl Operator for AsOfJoin {
             let (columns, times) =
                 ([left.own(rows), &self.sides[RIGHT].nulls(count)].concat(), left.times(rows.columns(), count)?);
             for offset_us in &self.plan.offsets_us {
-                self.emit_columns(columns.clone(), times.iter().map(|time| time.saturating_add(*offset_us)).collect(), out)?;
+                let asked = times.iter().map(|time| time.saturating_add(*offset_us)).collect();
+                out.emit(PORT_MAIN, DeltaBatch::append(output_rows(&self.plan, columns.clone(), asked)?));
             }
         }
         self.sides[side].format.encode(&arrival.batch.rows, &mut self.encoded)?;
@@ -521,7 +451,7 @@ impl Operator for AsOfJoin {
             Progress::More
         };
         self.due = due;
-        self.emit(joined, cx, out)?;
+        joined.emit(&self.plan, &self.sides, cx, out)?;
         Ok(progress)
     }
 

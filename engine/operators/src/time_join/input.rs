@@ -71,7 +71,7 @@ impl JoinInput {
 pub(super) struct Side {
     pub input: JoinInput,
     pub format: RowFormat,
-    codec: KeyCodec,
+    pub codec: KeyCodec,
 }
 
 /// A batch, split by how its rows are handled.

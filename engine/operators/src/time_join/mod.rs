@@ -2,9 +2,11 @@
 //!
 //! - [`IntervalJoin`]: a row with all rows of the other side that are near it in time.
 //! - [`AsOfJoin`]: a left row with one right row, such as the newest at its time. ASOF joins, temporal joins and temporal probes.
+//! - [`ChangingAsOfJoin`]: the same for left rows that can be updated and deleted.
 
 mod as_of;
 mod buckets;
+mod changing;
 mod condition;
 mod input;
 mod interval;
@@ -12,6 +14,7 @@ mod late;
 mod untimed;
 
 pub use as_of::{AsOfJoin, AsOfPlan, Direction, Versions};
+pub use changing::ChangingAsOfJoin;
 pub use condition::Condition;
 pub use input::{Clock, JoinInput};
 pub(super) use input::{assemble, damaged, step_rows, taken};

@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, StringViewArray, StringViewBuilder, UInt32Array};
-use arrow::compute::{SortOptions, cast, partition, sort_to_indices, take};
-use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::array::{Array, ArrayRef, AsArray, StringViewArray, UInt32Array};
+use arrow::compute::{SortOptions, partition, sort_to_indices, take};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
+use crate::operators::aggregate::percentile::discrete_position;
 use crate::parse::types::sql_name;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,8 +19,6 @@ enum Kind {
     TypeOf,
     Mode,
     Quantile,
-    /// A DOUBLE with a fixed number of decimals, for `printf`.
-    Fixed,
     Slice,
 }
 
@@ -30,8 +29,8 @@ struct Function {
     signature: Signature,
 }
 
-pub(crate) fn all() -> [ScalarUDF; 4] {
-    [("typeof", Kind::TypeOf, 1), ("__mode", Kind::Mode, 1), ("__quantile", Kind::Quantile, 2), ("__fixed", Kind::Fixed, 2)]
+pub(crate) fn all() -> [ScalarUDF; 3] {
+    [("typeof", Kind::TypeOf, 1), ("__mode", Kind::Mode, 1), ("__quantile", Kind::Quantile, 2)]
         .map(|(name, kind, count)| Function { name, kind, signature: Signature::any(count, Volatility::Immutable) }.into())
 }
 
@@ -63,7 +62,7 @@ impl ScalarUDFImpl for Function {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match (self.kind, types) {
-            (Kind::TypeOf | Kind::Fixed | Kind::Slice, _) => Ok(DataType::Utf8View),
+            (Kind::TypeOf | Kind::Slice, _) => Ok(DataType::Utf8View),
             (_, [DataType::List(element), ..]) => Ok(element.data_type().clone()),
             _ => Err(invalid("the first argument must be an ARRAY")),
         }
@@ -85,18 +84,11 @@ impl ScalarUDFImpl for Function {
                     values.as_string_view().iter().zip(first.as_primitive::<Int64Type>()).zip(last.as_primitive::<Int64Type>());
                 Arc::new(rows.map(|((text, first), last)| Some(characters(text?, first?, last?))).collect::<StringViewArray>())
             }
-            Kind::Fixed => {
-                let (mut texts, decimals) = (StringViewBuilder::new(), usize::from(parameter()? as u8));
-                for value in cast(&values, &DataType::Float64)?.as_primitive::<Float64Type>() {
-                    texts.append_option(value.map(|value| format!("{value:.decimals$}")));
-                }
-                Arc::new(texts.finish())
-            }
         }))
     }
 }
 
-/// From each list, the element at the quantile `fraction`, or else the first of the most frequent ones. NULLs are skipped.
+/// From each list, the element at the quantile `fraction`, or else the least of the most frequent ones. NULLs are skipped.
 fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
     if fraction.is_some_and(|fraction| !(0.0..=1.0).contains(&fraction)) {
         return Err(invalid("a quantile must be between 0 and 1"));
@@ -111,15 +103,10 @@ fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
         let count = list.len() - list.logical_null_count();
         let order = sort_to_indices(&list, Some(SortOptions { descending: false, nulls_first: false }), None)?.slice(0, count);
         let index = if let Some(fraction) = fraction {
-            // The product may be rounded up past a whole number: 0.07 * 100 is more than 7.
-            let rank = (fraction * count as f64 * (1.0 - 2.0 * f64::EPSILON)).ceil() as usize;
-            Some(order.value(rank.clamp(1, count) - 1))
+            Some(order.value(discrete_position(fraction, count as i64) as usize))
         } else {
             let runs = partition(&[take(&list, &order, None)?])?.ranges();
-            runs.into_iter()
-                .map(|run| (Reverse(run.len()), order.values()[run].iter().min().copied()))
-                .min()
-                .and_then(|run| run.1)
+            runs.into_iter().min_by_key(|run| Reverse(run.len())).map(|run| order.value(run.start))
         };
         picked.push(index.map(|index| start.unsigned_abs() + index));
     }

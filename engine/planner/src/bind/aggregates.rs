@@ -70,6 +70,9 @@ impl AggregateUDFImpl for PlannedAggregate {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        if let (AggregateFunction::Sum, [interval @ DataType::Interval(_)]) = (self.function, types) {
+            return Ok(interval.clone());
+        }
         // The separator of string_agg is a constant, not an argument of the accumulator.
         let types = if self.function == AggregateFunction::StringAgg { &types[..types.len().min(1)] } else { types };
         self.function.return_type(types).map_err(external)

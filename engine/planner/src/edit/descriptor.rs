@@ -134,7 +134,11 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
     let first = inputs.first().cloned().unwrap_or_default();
     let mut it = Descriptor { kind: op.kind(), keys: vec![Vec::new(); inputs.len()], inputs, ..Descriptor::default() };
     match op {
-        StreamOp::Chain { chain, is_behind_join: _ } => return Described::Step(first.through(chain)),
+        StreamOp::Chain { chain, is_behind_join: _ } => {
+            // A backfill would have another time than the retractions that meet it in its epoch.
+            let is_transient = first.is_transient || first.retracts && chain.uses_time();
+            return Described::Step(Flow { is_transient, ..first.through(chain) });
+        }
         StreamOp::Union => return Described::Step(Flow::union(it.inputs, schema)),
         StreamOp::Unnest(unnest) => return Described::Step(first.unnested(unnest, schema)),
         StreamOp::WindowAssign { input: _, time, spec } => return Described::Step(first.with_windows(*time, *spec, schema)),
@@ -171,6 +175,11 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::RestoreMetadata { rows, metadata } => {
             it.identity(rows);
             it.settings.push(("metadata", first.terms(metadata).join(", ")));
+        }
+        StreamOp::RowTimes { key } => {
+            it.keys[0].clone_from(key);
+            it.passes(Class::Results);
+            it.add_output("time");
         }
         StreamOp::UpsertMaterialize { key, inputs } => {
             // The other inputs are deletes by key.
@@ -594,7 +603,7 @@ impl Descriptor {
     }
 
     fn as_of_join(&mut self, op: &AsOfOp) {
-        let AsOfOp { plan, filter } = op;
+        let AsOfOp { plan, filter, retractions } = op;
         let AsOfPlan {
             inputs,
             direction,
@@ -624,6 +633,7 @@ impl Descriptor {
             ("clock", format!("{clock:?}")),
         ]);
         self.parameters.extend(filter.map(|at| ("versions pass if", self.inputs[1].columns[at].term.to_string())));
+        self.settings.extend(retractions.as_ref().map(|(compared, _)| ("compares", self.inputs[0].terms(compared).join(", "))));
     }
 
     /// Also returns its output, for a lookup that keeps no state.

@@ -5,7 +5,9 @@ pub(crate) mod fallible;
 pub(crate) mod kept_names;
 pub(crate) mod marks;
 pub(crate) mod number_types;
+pub(crate) mod operands;
 pub(crate) mod plans;
+pub(crate) mod short_circuit;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

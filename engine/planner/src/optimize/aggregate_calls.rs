@@ -1,24 +1,63 @@
-//! Makes an aggregate's FILTER guard its arguments.
+//! Rewrites of aggregate calls: a FILTER guards the arguments, and functions with several right answers get a fixed one.
+
+use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
+use datafusion::functions_aggregate::min_max::min_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, LogicalPlan, when};
+use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable, LogicalPlan, WindowFunctionDefinition, lit, when};
 
 use crate::expr::fallible::{can_fail, has_partial_subquery};
 use crate::expr::kept_names::keep_names;
+use crate::expr::operands::Operand;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::workarounds::percentile::percentile_cont;
 
 /// Computes an argument that can fail only for the rows that pass its call's FILTER.
 pub(crate) fn guard_filtered_arguments(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
+    rewrite_calls(plan, |call, schema| guarded(call, schema, rules))
+}
+
+/// Replaces `any_value` and approximate percentiles by functions whose results don't depend on the order of the rows.
+pub(crate) fn fix_results(plan: LogicalPlan, is_batch: bool) -> Result<LogicalPlan> {
+    rewrite_calls(plan, |mut expr, schema| {
+        let is_changed = match &mut expr {
+            Expr::AggregateFunction(call) => fix_result(&mut call.func, &mut call.params.args, schema, is_batch)?,
+            Expr::WindowFunction(call) => match &mut call.fun {
+                WindowFunctionDefinition::AggregateUDF(function) => {
+                    fix_result(function, &mut call.params.args, schema, is_batch)?
+                }
+                WindowFunctionDefinition::WindowUDF(_) => false,
+            },
+            _ => false,
+        };
+        Ok(Transformed::new_transformed(expr, is_changed))
+    })
+}
+
+fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>, schema: &DFSchema, is_batch: bool) -> Result<bool> {
+    match (function.name(), args.as_slice()) {
+        // DataFusion's `min` doesn't take every nested type.
+        ("any_value", [value]) if !(is_batch && value.get_type(schema)?.is_nested()) => *function = min_udaf(),
+        ("approx_median", [value]) | ("approx_percentile_cont", [value, _]) => {
+            *args = vec![Operand::Rounded.call(vec![value.clone()]), args.get(1).cloned().unwrap_or_else(|| lit(0.5))];
+            *function = Arc::new(percentile_cont());
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn rewrite_calls(plan: LogicalPlan, rewrite: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>) -> Result<LogicalPlan> {
     let done = plan.transform_up_with_subqueries(|node| {
         if !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
             return Ok(Transformed::no(node));
         }
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-        node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(|part| guarded(part, &schema, rules))))
+        node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(|part| rewrite(part, &schema))))
     })?;
     Ok(done.data)
 }

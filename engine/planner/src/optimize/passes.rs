@@ -7,13 +7,13 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::{Result, TableReference};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::planner::ContextProvider;
+use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 use datafusion::optimizer::{AnalyzerRule, Optimizer, OptimizerConfig, OptimizerContext};
 use futures::FutureExt as _;
 use sqlparser::ast::Query;
 
-use super::aggregate_calls::guard_filtered_arguments;
+use super::aggregate_calls::{fix_results, guard_filtered_arguments};
 use super::checked_expressions::{CheckedExpressions, guard_conditions};
 use super::partial_conditions::{guard_join_keys, unmarked};
 use super::query_time::Present;
@@ -26,7 +26,7 @@ use crate::bind::{self, choice, field_names, letter_case, series, star_names, vi
 use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
-use crate::normalize::synonyms;
+use crate::normalize::{aggregate_forms, synonyms};
 use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
 use crate::workarounds::{declared_not_null, scalar_calls, unnest_keys};
@@ -62,7 +62,10 @@ const PASSES: &[Step] = {
     use Scope::{All, Batch, Jobs};
     use Step::{Pass, Syntax};
     &[
+        Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
+        Syntax { name: "expand_aggregates", phase: Functions, scope: All, run: |query, _| aggregate_forms::expand(query).map_err(external) },
         Syntax { name: "expand_synonyms", phase: Functions, scope: All, run: expand_synonyms },
+        Syntax { name: "find_user_functions", phase: Functions, scope: All, run: find_user_functions },
         Syntax { name: "check_calls", phase: Functions, scope: All, run: |query, cx| scalar_calls::check(query, |name| cx.is_scalar(name)) },
         Syntax { name: "series_as_rows", phase: Functions, scope: All, run: series_as_rows },
         Syntax { name: "name_fields", phase: Functions, scope: All, run: name_fields },
@@ -77,6 +80,7 @@ const PASSES: &[Step] = {
         Pass { name: "check_arithmetic", phase: Analysis, scope: Batch, run: |plan, cx| CheckedExpressions.analyze(plan, cx.config) },
         Pass { name: "expand_views", phase: Optimization, scope: Jobs, run: |plan, cx| views::expanded(plan, cx.config, cx.zone) },
         Pass { name: "guard_filtered_arguments", phase: Optimization, scope: All, run: |plan, cx| guard_filtered_arguments(plan, &cx.rules()) },
+        Pass { name: "fix_aggregate_results", phase: Optimization, scope: All, run: |plan, cx| fix_results(plan, cx.is_batch()) },
         Pass { name: "lift_time_joins", phase: Optimization, scope: Jobs, run: |plan, _| time_join::lift(plan) },
         Pass { name: "order_first_and_last", phase: Optimization, scope: Jobs, run: |plan, cx| order_first_and_last(plan, &cx.rules()) },
         Pass { name: "filter_before_partial_keys", phase: Optimization, scope: Jobs, run: |plan, cx| partial_keys::filter_first(plan, &cx.rules()) },
@@ -132,9 +136,13 @@ impl Context<'_> {
     }
 
     fn is_scalar(&self, name: &str) -> bool {
+        self.scalar_function(name).is_some()
+    }
+
+    fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         match self.target {
-            Target::Job { session, .. } => session.get_function_meta(name).is_some(),
-            Target::Batch(state) => state.scalar_functions().contains_key(name),
+            Target::Job { session, .. } => session.get_function_meta(name),
+            Target::Batch(state) => state.scalar_functions().get(name).cloned(),
         }
     }
 
@@ -178,12 +186,20 @@ impl Context<'_> {
     }
 }
 
+fn apply_semantics(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    if let Target::Job { session, .. } = cx.target { session.apply_semantics(query) } else { Ok(()) }
+}
+
 fn expand_synonyms(query: &mut Query, cx: &Context<'_>) -> Result<()> {
     let done = match cx.target {
         Target::Job { session, .. } => synonyms::write_out_in_job(query, &|name| session.has_function(name)),
         Target::Batch(_) => synonyms::write_out(query),
     };
     done.map_err(external)
+}
+
+fn find_user_functions(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    bind::user_functions::syntax::resolve(query, &|name| cx.scalar_function(name)).map_err(external)
 }
 
 fn series_as_rows(query: &mut Query, cx: &Context<'_>) -> Result<()> {

@@ -17,7 +17,7 @@ use super::program::Program;
 use super::properties::{ChangeKind, Stream, TimeRole};
 use super::rank::{over, sort, top_n};
 use super::time_join::as_of;
-use super::{expiry, implied_bounds, late_rows, row_identity, temporal_filter, window_assign};
+use super::{expiry, implied_bounds, late_rows, row_identity, row_times, temporal_filter, window_assign};
 use crate::bind::context::{Leaf, LeafKind};
 use crate::bind::session_call;
 use crate::bind::time::TimeRules;
@@ -277,8 +277,7 @@ impl<'t> Builder<'t> {
                     return Err(self.over());
                 }
                 let input = self.build(&projection.input, emission)?;
-                self.check_deterministic(&input, projection.expr.iter())?;
-                input.project(&projection.expr, &projection.schema).map_err(|e| self.refuse(&e))
+                row_times::project(self, input, projection)
             }
             LogicalPlan::Filter(filter) => {
                 let input = self.build(&filter.input, emission)?;
@@ -340,6 +339,7 @@ impl<'t> Builder<'t> {
             return Ok(());
         }
         for expr in exprs {
+            crate::user_functions::call::check_immutable(expr).map_err(|error| error.at(self.statement))?;
             let volatile = expr
                 .exists(|e| {
                     Ok(matches!(e, Expr::ScalarFunction(call)
@@ -348,8 +348,10 @@ impl<'t> Builder<'t> {
                 .unwrap_or(false);
             if volatile {
                 let mut upstream = self.plan.upstream(input.node, |node| node.changes == ChangeKind::Retract);
-                let hint = if upstream.any(|node| node.inputs.is_empty()) {
-                    "declare it as a computed column of the changing table, such as `synced_at AS CURRENT_TIMESTAMP`; each row then keeps its value"
+                let hint = if expr::clock::needs_time(expr) {
+                    "select CURRENT_TIMESTAMP as a column in a subquery; each row then keeps the time at which it appeared"
+                } else if upstream.any(|node| node.inputs.is_empty()) {
+                    "declare it as a computed column of the changing table, such as `token AS uuid()`; each row then keeps its value"
                 } else {
                     "call it on the input rows, before the step that updates them, such as an aggregation or an outer join"
                 };
@@ -375,6 +377,11 @@ impl<'t> Builder<'t> {
         row_identity::note(self, &stream, identity);
         self.tables.built.insert(name.to_owned(), stream.clone());
         Ok(stream)
+    }
+
+    /// Whether another statement may read `node`.
+    pub(crate) fn is_shared(&self, node: NodeId) -> bool {
+        self.shared.values().chain(self.memo.values()).any(|stream| stream.node == node)
     }
 
     /// Removes the last node, an unused source.

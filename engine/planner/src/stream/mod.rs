@@ -17,6 +17,7 @@ pub(crate) mod program;
 pub(crate) mod properties;
 pub(crate) mod rank;
 pub(crate) mod row_identity;
+pub(crate) mod row_times;
 pub(crate) mod sql_text;
 pub(crate) mod temporal_filter;
 pub(crate) mod time_join;

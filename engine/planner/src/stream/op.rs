@@ -66,6 +66,10 @@ pub(crate) enum StreamOp {
         rows: RowIdentity,
         metadata: Vec<usize>,
     },
+    /// Adds the time at which each row appeared. The input is routed by `key`.
+    RowTimes {
+        key: Vec<usize>,
+    },
     DeletedKeys(DeletedKeysOp),
     UpsertMaterialize {
         key: Vec<usize>,
@@ -215,6 +219,7 @@ impl StreamOp {
             Self::UpsertNormalize { .. } => "UpsertNormalize",
             Self::KnownRows { .. } => "KnownRows",
             Self::RestoreMetadata { .. } => "RestoreMetadata",
+            Self::RowTimes { .. } => "RowTimes",
             Self::DeletedKeys(_) => "DeletedKeys",
             Self::UpsertMaterialize { .. } => "UpsertMaterialize",
             Self::NetChanges => "NetChanges",
@@ -273,6 +278,7 @@ impl StreamOp {
             | Self::BroadcastJoin(_)
             | Self::KnownRows { horizon: Some(_), .. }
             | Self::RestoreMetadata { .. }
+            | Self::RowTimes { .. }
             | Self::DeletedKeys(_)
             | Self::UpsertMaterialize { .. } => OnRetraction::ForwardsUnchecked,
             Self::Join(_)
@@ -324,7 +330,9 @@ impl StreamOp {
             Self::Source(source) => (Vec::new(), source.spec.watermark.as_ref().map(|watermark| watermark.column)),
             Self::Sink(sink) => (sink.spec.key.clone(), None),
             Self::WindowAssign { time, .. } => (Vec::new(), column(time)),
-            Self::UpsertNormalize { key, .. } | Self::UpsertMaterialize { key, .. } => (key.clone(), None),
+            Self::UpsertNormalize { key, .. } | Self::UpsertMaterialize { key, .. } | Self::RowTimes { key } => {
+                (key.clone(), None)
+            }
             Self::EmitAfterWatermark { time } => (Vec::new(), Some(*time)),
             Self::TemporalFilter(plan) => (vec![plan.column], Some(plan.column)),
             Self::GroupAggregate(GroupOp { plan, .. })
@@ -449,6 +457,8 @@ pub(crate) struct AsOfOp {
     pub plan: AsOfPlan,
     /// The right column that says whether a version passes its filters.
     pub filter: Option<usize>,
+    /// If the left side retracts rows: the columns that a retraction repeats, and what to do with an unknown one.
+    pub retractions: Option<(Vec<usize>, Consistency)>,
 }
 
 /// Joins the table that `plan.right` names. The connector's options are not compared.

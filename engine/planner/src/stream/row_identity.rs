@@ -105,8 +105,10 @@ fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
         | Op::WindowAssign { .. }
         | Op::EmitEvery { .. }
         | Op::EmitAfterWatermark { .. }
+        | Op::RowTimes { .. }
         | Op::LookupJoin(_)
         | Op::BroadcastJoin(_) => of_node(builder, input),
+        Op::AsOfJoin(_) | Op::TemporalJoin(_) if node.changes == ChangeKind::Retract => of_node(builder, input),
         _ => None,
     }
 }

@@ -101,7 +101,7 @@ pub(crate) fn bound_downstream(plan: &mut StreamPlan) {
     for node in &mut plan.nodes {
         let forgets = match node.op.on_retraction() {
             OnRetraction::Forwards | OnRetraction::Forgets => !node.has_ttl(),
-            OnRetraction::ForwardsUnchecked | OnRetraction::Keeps => false,
+            OnRetraction::ForwardsUnchecked | OnRetraction::Keeps => matches!(node.op, StreamOp::RowTimes { .. }),
         };
         let is_drained = forgets && !node.inputs.is_empty() && node.inputs.iter().all(|input| drains[input.from.0 as usize]);
         if is_drained && node.bound == StateBound::Keys {

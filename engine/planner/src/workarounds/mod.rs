@@ -8,6 +8,7 @@ pub(crate) mod conditions;
 pub(crate) mod constant_overflow;
 pub(crate) mod decimal_range;
 pub(crate) mod declared_not_null;
+pub(crate) mod distinct_xor;
 pub(crate) mod filter_pushdown;
 pub(crate) mod long_product;
 pub(crate) mod nested_in;

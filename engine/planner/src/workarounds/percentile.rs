@@ -11,6 +11,8 @@ use datafusion::functions_aggregate::percentile_cont::percentile_cont_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Signature};
 
+use crate::operators::aggregate::percentile::{continuous_position, interpolate};
+
 /// Replaces `percentile_cont` and its alias `quantile_cont`.
 pub(crate) fn percentile_cont() -> AggregateUDF {
     AggregateUDF::from(Percentile(percentile_cont_udaf()))
@@ -112,16 +114,13 @@ impl Accumulator for Values {
         } else {
             &mut self.values
         };
-        let Some(last) = values.len().checked_sub(1) else { return ScalarValue::try_from(&self.result) };
+        if values.is_empty() {
+            return ScalarValue::try_from(&self.result);
+        }
         let order = |a: &f64, b: &f64| if self.is_descending { b.total_cmp(a) } else { a.total_cmp(b) };
-        let position = self.fraction * last as f64;
-        let (_, &mut lower, rest) = values.select_nth_unstable_by((position as usize).min(last), order);
-        let (upper, part) = (rest.iter().copied().min_by(order).unwrap_or(lower), position.fract());
-        let value = match upper - lower {
-            _ if part == 0.0 || lower == upper => lower,
-            distance if distance.is_finite() => lower + part * distance,
-            _ => lower * (1.0 - part) + upper * part,
-        };
+        let (index, part) = continuous_position(self.fraction, values.len() as i64);
+        let (_, &mut lower, rest) = values.select_nth_unstable_by(index as usize, order);
+        let value = interpolate(lower, rest.iter().copied().min_by(order).unwrap_or(lower), part);
         ScalarValue::Float64(Some(value)).cast_to(&self.result)
     }
 

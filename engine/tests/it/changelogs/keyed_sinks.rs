@@ -231,3 +231,25 @@ fn rows_are_kept_only_if_the_key_is_not_proven_unique() {
         assert_eq!(!text.contains("UpsertMaterialize"), is_unique, "{query}\n{text}");
     }
 }
+
+#[test]
+fn the_current_time_reaches_a_keyed_target_and_is_stored_only_if_it_must_be() {
+    const TTL: &str = "SET 'table.exec.state.ttl' = '1 d';";
+    const NOW: &str = "CAST(EXTRACT(EPOCH FROM now()) * 1000000 AS BIGINT)";
+    let grouped = format!("SELECT id, sum(v), {NOW} AS b FROM l GROUP BY id");
+    for (settings, query, is_stored) in [
+        ("", format!("SELECT id, v, {NOW} FROM l"), true),
+        (TTL, format!("SELECT * FROM ({grouped}) WHERE b > 0"), true),
+        (TTL, grouped, false),
+    ] {
+        let (target, declared) = Target::with(Rows::new(), false);
+        let job = job(&format!("{settings}{declared}"), &format!("INSERT INTO t {query}")).start().unwrap();
+        assert_eq!(job.explain().contains("RowTimes"), is_stored, "{query}");
+        push(&job, &[("l", 1, 1, 5), ("l", 1, 2, 5), ("l", 1, 3, 5)]).unwrap();
+        push(&job, &[("l", -1, 2, 5), ("l", 1, 2, 6), ("l", -1, 3, 5)]).unwrap();
+        job.finish().unwrap();
+        let rows = target.rows();
+        assert_eq!(Vec::from_iter(rows.iter().map(|(id, [a, _])| (*id, *a))), [(1, Some(5)), (2, Some(6))], "{query}");
+        assert!(rows[&1][1] < rows[&2][1], "{query}");
+    }
+}

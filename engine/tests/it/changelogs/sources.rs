@@ -59,12 +59,12 @@ fn a_retraction_has_the_metadata_of_its_insert() {
 }
 
 #[test]
-fn the_hint_for_a_clock_over_a_changelog_can_be_followed() {
+fn the_hint_for_a_random_value_over_a_changelog_can_be_followed() {
     let (folder, changes) = (tempfile::tempdir().unwrap(), [(None, Some((1, 5))), (Some((1, 5)), Some((1, 6)))]);
-    let refused = Planner::new().plan(&(table(&folder, KEY, &changes) + "SELECT id, CURRENT_TIMESTAMP FROM c")).unwrap_err();
-    assert!(refused.0[0].hint.as_ref().unwrap().contains("`synced_at AS CURRENT_TIMESTAMP`"), "{refused}");
-    let columns = format!(", synced_at AS CURRENT_TIMESTAMP {KEY}");
-    assert_eq!(result("", &columns, &changes, "SELECT v, synced_at FROM c").unwrap().len(), 1);
+    let refused = Planner::new().plan(&(table(&folder, KEY, &changes) + "SELECT id, uuid() FROM c")).unwrap_err();
+    assert!(refused.0[0].hint.as_ref().unwrap().contains("`token AS uuid()`"), "{refused}");
+    let columns = format!(", token AS uuid(), synced_at AS CURRENT_TIMESTAMP {KEY}");
+    assert_eq!(result("", &columns, &changes, "SELECT v, token, synced_at FROM c").unwrap().len(), 1);
 }
 
 #[test]

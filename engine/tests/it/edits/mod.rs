@@ -5,6 +5,7 @@ mod generated;
 mod rows;
 mod sinks;
 mod sources;
+mod updates;
 mod verdicts;
 
 use std::collections::BTreeMap;

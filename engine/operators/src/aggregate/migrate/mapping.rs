@@ -188,7 +188,8 @@ impl Mapping {
             None => None,
         };
         let present = optional(map, source.present)?.filter(|column| old.input.field(*column).is_nullable());
-        let source = Source { filter: optional(map, source.filter)?, truth: optional(map, source.truth)?, present, distinct };
+        let [filter, truth, frequency] = [source.filter, source.truth, source.frequency].map(|column| optional(map, column));
+        let source = Source { filter: filter?, truth: truth?, frequency: frequency?, present, distinct };
         old.sources.iter().position(|old| *old == source)
     }
 
@@ -207,6 +208,7 @@ impl Mapping {
             K::SumDecimal(column) => scale(column, K::SumDecimal(map.source(column)?), K::SumInteger(map.source(column)?)),
             K::SumFloat(column) => copy(K::SumFloat(map.source(column)?)),
             K::Moments { column, of } => copy(K::Moments { column: map.source(column)?, of }),
+            K::Bits { column, bits } => copy(K::Bits { column: map.source(column)?, bits }),
             K::Extremum64 { column, least } => {
                 let [before, after] = types(map, column)?;
                 copy(K::Extremum64 { column: map.source(column)?, least }).filter(|_| before.is_floating() == after.is_floating())

@@ -55,16 +55,22 @@ fn rewritten(records: &Records, side_of: SideOf, reshapes: &[Reshape; 2]) -> Res
     Ok(values)
 }
 
-impl AsOfJoin {
-    fn reshapes(&self, old: &Self, edit: &InputEdit) -> Verdict<[Reshape; 2]> {
-        let form = |plan: &AsOfPlan| {
+impl AsOfPlan {
+    /// How the stored rows of each side change. `filters`: the old and the new column that filters versions.
+    pub(in crate::time_join) fn reshapes(
+        &self,
+        old: &Self,
+        filters: [Option<usize>; 2],
+        edit: &InputEdit,
+    ) -> Verdict<[Reshape; 2]> {
+        let form = |plan: &Self| {
             (plan.direction, discriminant(&plan.versions), plan.offsets_us.clone(), plan.is_outer, plan.clock, plan.slack_us)
         };
-        require(form(&self.plan) == form(&old.plan), "it is another kind of join")?;
+        require(form(self) == form(old), "it is another kind of join")?;
         let maps = edit.maps::<2>(false)?;
-        require(maps[RIGHT].pairs(old.filter.as_slice(), self.filter.as_slice()), "its versions have another filter")?;
+        require(maps[RIGHT].pairs(filters[0].as_slice(), filters[1].as_slice()), "its versions have another filter")?;
         // A retraction ends the version of its key, and isn't compared with the stored row.
-        let reshape = |side: usize| self.plan.inputs[side].reshape(&old.plan.inputs[side], &maps[side]);
+        let reshape = |side: usize| self.inputs[side].reshape(&old.inputs[side], &maps[side]);
         Ok([reshape(LEFT)?, reshape(RIGHT)?])
     }
 }
@@ -76,12 +82,12 @@ impl Migrate for AsOfJoin {
     }
 
     fn judge(&self, old: &Self, edit: &InputEdit) -> Verdict<Fit> {
-        let [left, right] = self.reshapes(old, edit)?;
+        let [left, right] = self.plan.reshapes(&old.plan, [old.filter, self.filter], edit)?;
         Ok(left.fit().and(right.fit()))
     }
 
     fn take_over(&mut self, old: &mut Self, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
-        let reshapes = accepted(self.reshapes(old, edit))?;
+        let reshapes = accepted(self.plan.reshapes(&old.plan, [old.filter, self.filter], edit))?;
         to.saved.clone_from(from.saved);
         let queues = (old.queue.timers.table(), self.queue.timers.table());
         for ((old_table, table), side_of) in [(queues, in_queue as SideOf), ((old.parked, self.parked), |_, _| Some(LEFT))] {

@@ -110,6 +110,7 @@ fn through_node(plan: &StreamPlan, node: &StreamNode, inputs: &[&[Row]]) -> Resu
         | StreamOp::Untimed
         | StreamOp::KnownRows { .. }
         | StreamOp::NetChanges
+        | StreamOp::RowTimes { .. }
         | StreamOp::Materialize(_)
         | StreamOp::EmitEvery { .. }
         | StreamOp::TemporalFilter(_)

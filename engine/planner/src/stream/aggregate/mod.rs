@@ -7,6 +7,7 @@ mod known_values;
 pub(crate) mod missing_groups;
 pub(crate) mod row_order;
 pub(crate) mod session;
+mod statistics;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use datafusion::common::DFSchemaRef;
 use datafusion::logical_expr::expr::{AggregateFunction as AggregateExpr, AggregateFunctionParams};
 use datafusion::logical_expr::{Aggregate, Expr, SortExpr};
 
+use self::statistics::{StatisticCall, is_rounded};
 use super::builder::Builder;
 use super::emission::Emission;
 use super::io::readers::has_total;
@@ -24,6 +26,7 @@ use super::sql_text::spell;
 use super::{expiry, implied_bounds};
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{clock, literal, plain_column};
+use crate::operators::aggregate::statistic::is_aggregate;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
 use crate::settings::version::PlanRule;
 use crate::stream::plan::Retention;
@@ -46,17 +49,22 @@ impl Calls {
         let mut calls = Vec::new();
         for aggregate in aggregates {
             let plain = aggregate.clone().unalias_nested().data;
-            let Expr::AggregateFunction(AggregateExpr { func, params }) = &plain else {
+            let Expr::AggregateFunction(written @ AggregateExpr { func, params }) = &plain else {
                 return Err(Diagnostic::new(Code::Internal, format!("{plain} is not an aggregate call")));
             };
             let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = params;
-            let Some(function) = AggregateFunction::from_name(func.name()) else {
-                let known: Vec<&str> = AggregateFunction::NAMES.iter().map(|(_, names)| names[0]).collect();
-                return Err(builder.unsupported(
-                    Code::UnknownFunction,
-                    &format!("aggregate function `{}` is not supported in jobs", func.name()),
-                    &format!("available: {}", known.join(", ")),
-                ));
+            let statistic = StatisticCall::of(written, &input.schema).map_err(|e| e.at(builder.statement))?;
+            let (function, args, order_by) = match (&statistic, AggregateFunction::from_name(func.name())) {
+                (Some(statistic), _) => (AggregateFunction::ArrayAgg, &statistic.columns, &[][..]),
+                (None, Some(function)) => (function, args, &order_by[..]),
+                (None, None) => {
+                    let form = if is_aggregate(func.name()) { " with these arguments" } else { "" };
+                    return Err(builder.unsupported(
+                        Code::UnknownFunction,
+                        &format!("aggregate function `{}` is not supported in jobs{form}", func.name()),
+                        "`tiderace functions` lists the aggregate functions and their arguments",
+                    ));
+                }
             };
             let mut column = |expr: &Expr| {
                 exprs.iter().position(|e| e == expr).unwrap_or_else(|| {
@@ -96,15 +104,11 @@ impl Calls {
             let ignore_nulls = matches!(null_treatment, Some(datafusion::logical_expr::expr::NullTreatment::IgnoreNulls));
             // The output's type is determined when the input's columns are known. The name is only used in messages.
             let output = Arc::new(Field::new(spell(aggregate, input.names()), DataType::Null, true));
-            calls.push(AggregateCall {
-                function,
-                args: columns,
-                filter,
-                distinct: *distinct,
-                order_by,
-                ignore_nulls,
-                constants,
-                output,
+            let call =
+                AggregateCall { function, args: columns, filter, distinct: *distinct, order_by, ignore_nulls, constants, output };
+            calls.push(match statistic {
+                Some(statistic) => statistic.complete(call),
+                None => call,
             });
         }
         let shown = aggregates.iter().map(|aggregate| spell(aggregate, input.names())).collect();
@@ -115,7 +119,10 @@ impl Calls {
     pub(crate) fn are_of_fixed_size(&self, append_only: bool) -> bool {
         use AggregateFunction as F;
         self.calls.iter().all(|call| match call.function {
-            F::ArrayAgg | F::StringAgg => false,
+            F::ArrayAgg => {
+                call.statistic().is_some_and(|it| !it.keeps_values() && !call.distinct || is_rounded(&self.exprs[call.args[0]]))
+            }
+            F::StringAgg => false,
             F::Min | F::Max | F::FirstValue | F::LastValue | F::ArgMin | F::ArgMax => append_only,
             _ => !call.distinct,
         })
@@ -134,7 +141,7 @@ impl Calls {
                     *at += offset;
                 }
                 let types: Vec<DataType> = call.args.iter().map(|at| input.field(*at).data_type().clone()).collect();
-                let kind = call.function.return_type(&types)?;
+                let kind = call.return_type(&types)?;
                 call.output = Arc::new(Field::new(call.output.name(), kind, call.function != AggregateFunction::Count));
                 Ok(call)
             })

@@ -28,10 +28,11 @@ use crate::parse::interval;
 use crate::runtime::graph::Route;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
-use crate::stream::emission::Emission;
+use crate::stream::emission::{Emission, EmissionMode};
 use crate::stream::op::{DeletedKeysOp, OnRetraction, StreamOp};
 use crate::stream::plan::{Edge, NodeInfo, Retention, StreamNode};
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
+use crate::stream::row_times;
 
 /// A statement that writes a table.
 pub(crate) struct Insert {
@@ -43,6 +44,8 @@ pub(crate) struct Insert {
     query: LogicalPlan,
     /// Its rows, materialized, with the columns `written`.
     rows: Fitted,
+    /// The same rows, before their last steps became a node.
+    steps: Stream,
     emission: Emission,
     times: TimeRules,
     span: Span,
@@ -68,10 +71,11 @@ pub(crate) fn insert(
     let columns: Vec<usize> = listed.iter().filter_map(|column| written.binary_search(column).ok()).collect();
     let mut rows = sink::fit(builder, stream, &target, &columns, span)?;
     sink::changelog(&rows.stream, &target, emission, span)?;
+    let steps = rows.stream.clone();
     rows.stream = builder.materialize(rows.stream)?;
 
     let (table, listed, query, emission) = (table.clone(), listed.to_vec(), query.clone(), emission.clone());
-    let mut insert = Insert { table, written, listed, query, rows, emission, times: builder.times, span, sink: None };
+    let mut insert = Insert { table, written, listed, query, rows, steps, emission, times: builder.times, span, sink: None };
     let has_key = !target.primary_key.is_empty();
     let is_shared = has_key && builder.changelogs.statements.get(&target.name).is_some_and(|count| *count > 1);
     if !has_key || insert.rows.stream.kind == ChangeKind::Append {
@@ -157,7 +161,7 @@ struct Deletes {
 
 /// Adds the sink of `inserts`. The one at `first` retracts rows.
 fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> Result<()> {
-    let Insert { table, rows, emission, span, .. } = &inserts[first];
+    let Insert { table, rows, steps, emission, span, .. } = &inserts[first];
     let written = Vec::from_iter(inserts.iter().flat_map(|insert| insert.written.iter().copied()).collect::<BTreeSet<_>>());
     let target = table.narrowed(&written);
     let (mode, key) = sink::changelog(&rows.stream, &target, emission, *span)?;
@@ -173,6 +177,12 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
         && (deletes.is_empty() || all_upstream(builder, rows.stream.node, is_prompt));
     let is_unique = inserts.len() == 1 && is_direct && inserts[0].has_unique_key(builder);
     let materializes = !is_unique && builder.uses(PlanRule::UpsertMaterialize);
+    // Nothing may store the rows on their way to the sink.
+    let is_immediate = matches!(emission.mode, EmissionMode::Default | EmissionMode::OnUpdate)
+        && builder.plan[rows.stream.node].inputs.iter().all(|edge| edge.from == steps.node);
+    if is_unique && is_immediate && mode == ChangelogMode::Upsert && target.sink.stores_by_key() {
+        row_times::drop_state(builder, steps, &key).map_err(|e| builder.refuse(&e))?;
+    }
 
     let is_nullable = |at: usize| {
         let of_insert = |insert: &Insert| {
@@ -217,14 +227,18 @@ fn all_upstream(builder: &Builder<'_>, node: NodeId, holds: fn(&StreamNode) -> b
 
 /// Whether a node passes on each key's changes in their order.
 fn keeps_order(node: &StreamNode) -> bool {
-    use StreamOp::{Chain, KnownRows, RestoreMetadata, Source, UpsertNormalize};
-    matches!(node.op, Source(_) | Chain { .. } | UpsertNormalize { .. } | RestoreMetadata { .. } | KnownRows { .. })
+    use StreamOp::{Chain, KnownRows, RestoreMetadata, RowTimes, Source, UpsertNormalize};
+    matches!(
+        node.op,
+        Source(_) | Chain { .. } | UpsertNormalize { .. } | RestoreMetadata { .. } | KnownRows { .. } | RowTimes { .. }
+    )
 }
 
 /// Whether a node emits all effects of a change within its epoch.
 fn is_prompt(node: &StreamNode) -> bool {
     let is_immediate = match &node.op {
         StreamOp::LookupJoin(lookup) | StreamOp::BroadcastJoin(lookup) => lookup.deferral.is_none(),
+        StreamOp::AsOfJoin(join) | StreamOp::TemporalProbe(join) | StreamOp::TemporalJoin(join) => join.retractions.is_some(),
         op => keeps_order(node) || matches!(op.on_retraction(), OnRetraction::Forwards | OnRetraction::Forgets),
     };
     is_immediate && !node.has_ttl()

@@ -21,6 +21,7 @@ use crate::stream::io::row_keys;
 use crate::stream::plan::Edge;
 use crate::stream::properties::Stream;
 use crate::stream::sql_text::{Names, spell};
+use crate::user_functions::call::UserCall;
 
 /// A filter's condition. A table that skips its bad rows, or sends them to a dead-letter table, still does so for a condition
 /// that is copied below a join: behind the join its `on_error` no longer applies.
@@ -96,6 +97,7 @@ pub(crate) fn may_fail(expr: &Expr) -> bool {
     const PARTIAL: &[&str] = &[DECIMAL_QUOTIENT, single_value::NAME, "mod", "sqrt", "ln", "log", "log2", "log10"];
     let is_risky = |part: &Expr| match part {
         Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, right, .. }) => literal(right).is_none(),
+        Expr::ScalarFunction(call) if UserCall::is_partial(&call.func) => true,
         Expr::ScalarFunction(call) => PARTIAL.contains(&call.name()) && call.args.last().and_then(literal).is_none(),
         _ => false,
     };

@@ -266,10 +266,7 @@ pub(crate) fn narrowed(builder: &Builder<'_>, stream: Stream, last: Vec<Expr>, s
 pub(crate) fn replay(builder: &mut Builder<'_>, mut stream: Stream, steps: &[&LogicalPlan]) -> Result<Stream> {
     for step in steps {
         stream = match step {
-            LogicalPlan::Projection(projection) => {
-                builder.check_deterministic(&stream, projection.expr.iter())?;
-                stream.project(&projection.expr, &projection.schema).map_err(|e| builder.refuse(&e))?
-            }
+            LogicalPlan::Projection(projection) => super::row_times::project(builder, stream, projection)?,
             LogicalPlan::Filter(filter) => temporal_filter::filter(builder, stream, &filter.predicate)?,
             alias => stream.rename(alias.schema()),
         };

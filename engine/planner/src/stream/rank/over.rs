@@ -185,11 +185,14 @@ impl<'c> Written<'c> {
         let aggregate = |mut call: AggregateCall, frame: Frame| {
             use AggregateFunction::{ArrayAgg, Count, FirstValue, LastValue, StringAgg};
             call.args.iter_mut().chain(&mut call.filter).for_each(|at| *at = columns[*at]);
-            if matches!(call.function, ArrayAgg | StringAgg | FirstValue | LastValue) && !call.distinct {
+            if matches!(call.function, ArrayAgg | StringAgg | FirstValue | LastValue)
+                && !call.distinct
+                && call.statistic().is_none()
+            {
                 call.order_by = vec![(input.fields().len(), SortOptions::default())];
             }
             let types: Vec<DataType> = call.args.iter().map(|at| input.field(*at).data_type().clone()).collect();
-            call.output = Arc::new(Field::new(&self.text, call.function.return_type(&types)?, call.function != Count));
+            call.output = Arc::new(Field::new(&self.text, call.return_type(&types)?, call.function != Count));
             Ok(OverCall { output: call.output.clone(), function: OverFunction::Aggregate(call), frame })
         };
         if let Some(call) = self.aggregate.and_then(|mut calls| calls.calls.pop()) {

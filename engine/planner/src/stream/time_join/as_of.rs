@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator as BinaryOperator};
 
@@ -21,6 +22,7 @@ use crate::optimize::time_join::{Kind, TimeJoin};
 use crate::runtime::graph::Route;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
+use crate::stream::io::row_keys;
 use crate::stream::join::ttl::hinted_us;
 use crate::stream::op::AsOfOp;
 use crate::stream::op::StreamOp;
@@ -90,12 +92,6 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
             let what = "only a bounded, append-only table (such as files or a database) can be broadcast, optionally with filters and computed columns";
             return Err(invalid(what, "remove the BROADCAST hint"));
         }
-        _ if sides.streams[0].kind != ChangeKind::Append => {
-            return Err(invalid(
-                "the left side of this join must be append-only, because a retracted row's match may have changed",
-                "join before the step that retracts rows, or use a regular JOIN, which follows changes on both sides",
-            ));
-        }
         Kind::Temporal => version(builder, join, &mut sides, is_processing, deduplicated_at)?,
         Kind::AsOf | Kind::Nearest | Kind::Probe(_) => event(join, &mut sides)?,
     };
@@ -162,6 +158,10 @@ fn version(
     deduplicated_at: Option<usize>,
 ) -> Result<Pick> {
     let [left, right] = &sides.streams;
+    if !is_processing && matches!(builder.plan[right.node].op, StreamOp::RowTimes { .. }) {
+        let what = "the right side of FOR SYSTEM_TIME AS OF cannot select the current time of a changing table";
+        return Err(builder.unsupported(Code::NonDeterministic, what, "select it after the join"));
+    }
     let columns: Vec<Option<usize>> = sides.keys.iter().map(|[_, key]| key_position(key, &right.schema)).collect();
     let joined = || columns.iter().flatten().copied();
     let declared = joined().find_map(|at| origin(&join.right, at)).and_then(|(name, _)| {
@@ -262,7 +262,14 @@ fn no_time(subject: &str) -> Diagnostic {
 
 /// How far rows may lag the watermark; refuses columns that are not event time.
 fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i64> {
+    // Changing left rows don't wait for a watermark, so any timestamp will do.
+    let is_enough = |side: usize| {
+        let (stream, time) = (&sides.streams[side], times[side]);
+        let is_timestamp = matches!(stream.schema.field(time).data_type(), DataType::Timestamp(TimeUnit::Microsecond, _));
+        sides.streams[0].kind == ChangeKind::Retract && is_timestamp && stream.roles[time] != TimeRole::Processing
+    };
     let of = |side: usize| match clock_of(sides.streams[side].roles[times[side]]) {
+        _ if is_enough(side) => Ok(0),
         Some((Clock::Event, slack_us)) => Ok(slack_us),
         _ => Err(no_time(&format!("`{}` is not a", sides.name(side, times[side])))),
     };
@@ -274,9 +281,27 @@ fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i
     Ok(slack_us)
 }
 
+/// The columns by which the retraction of a left row finds what was emitted for it.
+fn compared_columns(builder: &Builder<'_>, join: &TimeJoin, sides: &Sides, is_processing: bool) -> Result<Vec<usize>> {
+    let left = &sides.streams[0];
+    builder.check_deterministic(left, std::iter::once(&join.condition))?;
+    if is_processing && left.unique_keys.is_empty() && row_keys::unique_keys(builder, &join.left).is_empty() {
+        return Err(invalid(
+            "a temporal join by processing time needs a key of its changing left side, because equal rows may get different versions",
+            "declare a PRIMARY KEY and select it from the join (in a CREATE STREAM, if you aggregate the result), or join by event time",
+        ));
+    }
+    Ok(sides.repeated_columns())
+}
+
 fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, emission: &Emission) -> Result<Stream> {
     let Pick { operator, times, direction, offsets_us, versions, first_filter, description } = pick;
     let slack_us = times.map_or(Ok(0), |times| slack_us(builder, sides, times))?;
+    let changes = sides.streams[0].kind;
+    let retractions = match changes {
+        ChangeKind::Append => None,
+        ChangeKind::Retract => Some((compared_columns(builder, join, sides, times.is_none())?, builder.consistency)),
+    };
     let (left, left_edge) = sides.place(builder, 0, times.map(|[left, _]| left))?;
     let right_time = times.map(|[_, right]| right);
     let (right, mut right_edge) = match first_filter {
@@ -293,7 +318,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         (right_edge.from, right_edge.port) = (builder.add(StreamOp::Untimed, vec![edge], right.schema.clone(), info), PORT_MAIN);
     }
     let (node, kind) = (builder.plan.next_id(), join.join_type());
-    let schema = output(builder, &join.schema, [&left, &right], kind)?;
+    let schema = output(builder, &sides.planned(builder, join)?, [&left, &right], kind)?;
     let plan = AsOfPlan {
         direction,
         versions,
@@ -303,7 +328,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         condition: sides.condition(builder, [&left, &right])?,
         clock: if times.is_some() { Clock::Event } else { Clock::Processing },
         slack_us,
-        late: if emission.wants_late { late_rows(builder, node, [&left, &right]) } else { None },
+        late: if emission.wants_late && retractions.is_none() { late_rows(builder, node, [&left, &right]) } else { None },
         output: schema.inner().clone(),
         inputs: [left, right],
     };
@@ -313,8 +338,17 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         Direction::Forward => Retention::keys("a left row stays until its key has a later right row".into()),
         Direction::Nearest => Retention::keys("the newest right row of each key stays, and left rows whose key has none".into()),
     };
-    let info = sides.info(kind).detail(description);
+    let info = sides.info(kind).detail(description).changes(changes);
     let (info, roles) = match times {
+        // A correction can have any age, so no time column remains.
+        Some([left, right]) if retractions.is_some() => (
+            info.time(format!("{}, {}", sides.name(0, left), sides.name(1, right)))
+                .state("each left row with its match, and all versions", Retention::keys("every right row stays".into())),
+            Vec::new(),
+        ),
+        None if retractions.is_some() => {
+            (info.time("processing time").state("each left row with its match", bound), sides.streams[0].roles.clone())
+        }
         Some([left, right]) => {
             let mut time = format!("{}, {}", sides.name(0, left), sides.name(1, right));
             if plan.delay_us() > 0 && direction == Direction::Backward {
@@ -330,6 +364,10 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         ),
     };
 
-    builder.add(operator(AsOfOp { plan, filter }), vec![left_edge, right_edge], schema.inner().clone(), info);
-    Ok(behind(builder, node, schema, roles, sides.shown(kind)))
+    builder.add(operator(AsOfOp { plan, filter, retractions }), vec![left_edge, right_edge], schema.inner().clone(), info);
+    let mut joined = behind(builder, node, schema, roles, sides.shown(kind));
+    if changes == ChangeKind::Retract && !matches!(join.kind, Kind::Probe(_)) {
+        joined.unique_keys.clone_from(&sides.streams[0].unique_keys);
+    }
+    sides.without_identity(builder, join, joined)
 }

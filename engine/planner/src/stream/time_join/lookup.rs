@@ -11,7 +11,6 @@ use crate::compile::compile;
 use crate::connect::lookup::{Caching, LookupOptions};
 use crate::connect::{Options, SourceRef, table_options};
 use crate::error::{Code, Result};
-use crate::expr;
 use crate::operators::RowPolicy;
 use crate::operators::chain::FusedChain;
 use crate::operators::lookup::{Access, Deferral, LookupPlan, Retractions, TableRows, WholeTable};
@@ -26,7 +25,7 @@ use crate::stream::phrase::{self, reworded};
 use crate::stream::plan::NodeInfo;
 use crate::stream::plan::Retention;
 use crate::stream::plan::StateBound;
-use crate::stream::properties::{ChangeKind, Stream, TimeRole};
+use crate::stream::properties::{ChangeKind, Stream};
 
 /// A database that can't be queried by the join's key is copied. Without reloads, the copy would stay stale.
 const DEFAULT_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -94,10 +93,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         _ => return Err(invalid(format!("cannot load all rows of `{name}`"), "set 'lookup.cache' = 'PARTIAL'")),
     };
-    // The left side may have further columns, which tell its rows apart.
-    let further = join.left.schema().fields().len()..sides.width(0);
-    let schema =
-        output(builder, if further.is_empty() { &join.schema } else { &sides.pairs }, [&left, &right.input], join.join_type())?;
+    let schema = output(builder, &sides.planned(builder, join)?, [&left, &right.input], join.join_type())?;
     let condition = sides.condition(builder, [&left, &right.input])?;
     let retractions = if retracts && !is_broadcast {
         if left.keys.is_empty() {
@@ -111,9 +107,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
             cache.then(reworded("the matches of each left row", "what each left row got")),
             Retention::keys("until that row is retracted".into()),
         );
-        // A retraction has a processing time of its own.
-        let repeated = (0..left.width).filter(|at| sides.streams[0].roles[*at] != TimeRole::Processing);
-        Retractions::Pinned(repeated.collect(), builder.consistency)
+        Retractions::Pinned(sides.repeated_columns(), builder.consistency)
     } else {
         if left.keys.is_empty() || !join.hint.as_ref().is_some_and(|hint| hint.shuffles) {
             edge.route = Route::Local;
@@ -145,12 +139,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     builder.policy_tables.remove(&node);
     builder.plan[node].policy = builder.policy;
     let joined = behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()));
-    if further.is_empty() {
-        return Ok(Some(joined));
-    }
-    let mut own = expr::columns(&joined.schema);
-    own.drain(further);
-    joined.project(&own, &join.schema).map(Some).map_err(|e| builder.refuse(&e))
+    sides.without_identity(builder, join, joined).map(Some)
 }
 
 /// Whether the table can be queried by some key, and its options name no cache.

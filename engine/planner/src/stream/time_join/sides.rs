@@ -1,6 +1,7 @@
 //! Input handling shared by all time joins: keys, the residual condition, edges and output columns.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
@@ -13,9 +14,10 @@ use crate::bind::context::{Leaf, LeafKind};
 use crate::bind::join_marker;
 use crate::compile::{LogicalStep, compile};
 use crate::error::Result;
-use crate::expr::{column_at, plain_column};
+use crate::expr::{column_at, columns, plain_column};
 use crate::ids::NodeId;
 use crate::operators::time_join::{Clock, Condition, JoinInput, LateRows};
+use crate::optimize::time_join::TimeJoin;
 use crate::runtime::graph::Route;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::join::partial_functions::explain_keys;
@@ -130,6 +132,37 @@ impl Sides {
 
     pub(crate) fn width(&self, side: usize) -> usize {
         self.streams[side].schema.fields().len()
+    }
+
+    /// The left columns that a retraction repeats. It has a processing time of its own.
+    pub(crate) fn repeated_columns(&self) -> Vec<usize> {
+        (0..self.width(0)).filter(|at| self.streams[0].roles[*at] != TimeRole::Processing).collect()
+    }
+
+    /// The left columns beyond those of the query, which tell its rows apart.
+    fn identity(&self, join: &TimeJoin) -> Range<usize> {
+        join.left.schema().fields().len()..self.width(0)
+    }
+
+    /// The columns of `join`, with those of the left side's identity.
+    pub(crate) fn planned(&self, builder: &Builder<'_>, join: &TimeJoin) -> Result<DFSchemaRef> {
+        let identity = self.identity(join);
+        if identity.is_empty() {
+            return Ok(join.schema.clone());
+        }
+        let fields = self.pairs.iter().chain(join.schema.iter().skip(self.pairs.fields().len() - identity.len()));
+        let fields = fields.map(|(table, field)| (table.cloned(), field.clone())).collect();
+        DFSchema::new_with_metadata(fields, HashMap::new()).map(Arc::new).map_err(|e| builder.refuse(&e))
+    }
+
+    /// Hides the columns that [`planned`](Self::planned) has added.
+    pub(crate) fn without_identity(&self, builder: &Builder<'_>, join: &TimeJoin, joined: Stream) -> Result<Stream> {
+        if self.identity(join).is_empty() {
+            return Ok(joined);
+        }
+        let mut own = columns(&joined.schema);
+        own.drain(self.identity(join));
+        joined.project(&own, &join.schema).map_err(|e| builder.refuse(&e))
     }
 
     /// Formats an expression over both sides.
