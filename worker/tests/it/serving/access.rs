@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{StartOrder, StatePolicy};
 
 use super::{Client, PATIENCE, Served, holds, send, until};
+use crate::workers::failover::{self, ON_S3};
 use crate::workers::pods::{HTTPS_PORT, Pods, SQL_PORT};
 use crate::{root, tiderace_with};
 
@@ -121,11 +122,10 @@ struct Deployed {
 }
 
 impl Deployed {
-    fn start(workers: usize, sql: &str, roles: &Value) -> Self {
-        let mut pods = Pods::new(workers);
+    fn start(mut pods: Pods, sql: &str) -> Self {
         pods.spec = json!({"storage": {"size": "1Gi"}, "serving": {"memory": "3Mi"}});
         std::fs::create_dir(pods.root().join("serving")).unwrap();
-        write(&pods, "roles.json", &roles.to_string());
+        write(&pods, "roles.json", &roles().to_string());
         let mut this = Self { tls: issue_certificate(&pods), pods };
         this.deploy(sql, 0);
         this
@@ -135,7 +135,7 @@ impl Deployed {
         self.pods.epoch += 1;
         let mut order = StartOrder::new(format!("change-{}", self.pods.epoch), StatePolicy::Keep);
         (order.has_volume, order.previous_workers) = (true, previous_workers);
-        self.pods.environment = vec![("TIDERACE_START".to_owned(), json!(order).to_string())];
+        failover::order(&mut self.pods, json!(order));
         self.pods.set_job(sql);
         self.pods.start_all();
         self.pods.await_state("Running");
@@ -143,6 +143,15 @@ impl Deployed {
 
     fn connect(&self, login: (&str, &str)) -> Result<Client, String> {
         Client::connect(&self.pods.address(0, SQL_PORT), login, "orders", Some(self.tls.clone()))
+    }
+
+    /// Sends an order once the job accepts it.
+    #[track_caller]
+    fn send_order(&self) {
+        until("the order to be accepted", || {
+            let (status, text) = self.https(WRITER, INSERT, ORDER);
+            holds(status == 200, text)
+        });
     }
 
     #[track_caller]
@@ -192,7 +201,7 @@ fn roles() -> Value {
 
 #[test]
 fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
-    let mut job = Deployed::start(1, &format!("{SHOP}{ENDLESS}"), &roles());
+    let mut job = Deployed::start(Pods::new(1), &format!("{SHOP}{ENDLESS}"));
     assert_refused(Client::connect(&job.pods.address(0, SQL_PORT), READER, "orders", None), "28000");
     let plain = reqwest::Client::builder().no_proxy().tls_built_in_root_certs(false).build().unwrap();
     assert!(send(plain.get(format!("http://{}/", job.pods.address(0, HTTPS_PORT)))).is_err());
@@ -242,7 +251,7 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
 fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
     // No checkpoint will have the second order.
     let sql = format!("SET 'checkpoint.interval' = '1 h'; {SHOP}");
-    let mut job = Deployed::start(1, &sql, &roles());
+    let mut job = Deployed::start(Pods::new(1), &sql);
     assert_eq!(job.https(WRITER, INSERT, ORDER).0, 200);
     job.pods.terminate_all();
     job.pods.start_all();
@@ -268,4 +277,23 @@ fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
         let status: Value = serde_json::from_str(&job.https(WRITER, STATUS, "").1).unwrap();
         holds((0..2).all(|worker| status["job"]["workers"][worker]["raft"].is_object()), status)
     });
+}
+
+#[test]
+fn only_the_worker_with_the_log_takes_over_from_others() {
+    let Some((_s3, pods)) = failover::pods_with_s3(3) else { return };
+    let mut job = Deployed::start(pods, &format!("{ON_S3} SET 'checkpoint.interval' = '1 s'; {SHOP}"));
+    failover::await_all_at_home(&job.pods);
+    let has_obstacle = |worker| job.pods.status(worker)["cluster"]["takeoverObstacle"].to_string().contains("`orders`");
+    assert_eq!([0, 1, 2].map(has_obstacle), [false, true, true]);
+    job.send_order();
+    job.pods.kill(2);
+    assert_eq!(failover::await_takeover(&job.pods, 2), 0);
+    job.send_order();
+    job.await_totals(READER, "ann|2|25.00");
+
+    job.send_order();
+    job.pods.kill(0);
+    [0, 2].into_iter().for_each(|worker| job.pods.start(worker));
+    job.await_totals(READER, "ann|3|37.50");
 }

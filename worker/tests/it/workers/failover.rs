@@ -7,10 +7,10 @@ use super::pods::Pods;
 use super::{FAST_CHECKPOINTS, JoinJob, holds, lines, until};
 use crate::object_stores::{Service, start_s3};
 
-pub(super) const ON_S3: &str = "SET 'checkpoint.directory' = 's3://tiderace/job';";
+pub(crate) const ON_S3: &str = "SET 'checkpoint.directory' = 's3://tiderace/job';";
 
 /// `None` on a machine that can't build the server.
-pub(super) fn pods_with_s3(workers: usize) -> Option<(Service, Pods)> {
+pub(crate) fn pods_with_s3(workers: usize) -> Option<(Service, Pods)> {
     let ((s3, environment), mut pods) = (start_s3()?, Pods::new(workers));
     let timeouts = [("TIDERACE_FAILOVER_TIMEOUT", "2 s".to_owned()), ("TIDERACE_LINK_TIMEOUT", "3 s".to_owned())];
     pods.environment = environment.into_iter().chain(timeouts).map(|(name, value)| (name.to_owned(), value)).collect();
@@ -19,7 +19,7 @@ pub(super) fn pods_with_s3(workers: usize) -> Option<(Service, Pods)> {
 }
 
 /// Sets the order of the next start.
-pub(super) fn order(pods: &mut Pods, order: Value) {
+pub(crate) fn order(pods: &mut Pods, order: Value) {
     pods.environment.retain(|(name, _)| name != "TIDERACE_START");
     pods.environment.push(("TIDERACE_START".to_owned(), order.to_string()));
 }
@@ -31,7 +31,7 @@ pub(super) fn lose_with_volume(pods: &mut Pods, worker: usize) {
 
 /// Waits until the job runs without `lost`, and returns the worker that has its seat.
 #[track_caller]
-pub(super) fn await_takeover(pods: &Pods, lost: usize) -> usize {
+pub(crate) fn await_takeover(pods: &Pods, lost: usize) -> usize {
     let host = |status: &Value| status["cluster"]["workers"][lost]["hostedBy"].as_u64();
     // The witness may hear of the takeover while its old run is still ending, and before it misses the worker itself.
     let is_taken_over = |status: &Value| {
@@ -43,7 +43,7 @@ pub(super) fn await_takeover(pods: &Pods, lost: usize) -> usize {
 
 /// Waits until each worker runs its own seat alone, and the group has a checkpoint since.
 #[track_caller]
-pub(super) fn await_all_at_home(pods: &Pods) {
+pub(crate) fn await_all_at_home(pods: &Pods) {
     let is_home =
         |status: &Value| status["cluster"]["workers"].as_array().into_iter().flatten().all(|one| one["hostedBy"].is_null());
     for worker in pods.all() {

@@ -1,6 +1,6 @@
 //! One job on several real processes, which are killed, paused and stopped. Its output must equal that of one undisturbed process.
 
-mod failover;
+pub(crate) mod failover;
 mod hints;
 #[cfg(feature = "kafka")]
 mod hybrid;
