@@ -17,7 +17,7 @@ EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust test-postgres-versions check-arm64 test-package e2e e2e-core
 .PHONY: deploy release lint-workflows test-release test-deploy
-.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -25,7 +25,7 @@ help: ## Show this list
 setup: ## Check for the compiler and tools; as root, install missing Debian packages
 	@.ci/setup
 
-services: ## Also install the servers and the readers of lake tables that connector tests use
+services: ## Also install the servers, clients and browser that tests use
 	@.ci/setup services
 	@e2e/services/kafka.sh install
 	@e2e/services/schema-registry.sh install
@@ -35,6 +35,8 @@ services: ## Also install the servers and the readers of lake tables that connec
 	@e2e/services/mongodb.sh install
 	@e2e/services/iceberg-rest.sh install
 	@e2e/services/lake-tools.sh install
+	@e2e/services/sql-clients.sh install
+	@e2e/services/browser.sh install
 
 run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg and MongoDB)
 	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
@@ -57,8 +59,10 @@ test-crate: ## Run one crate's unit and integration tests (CRATE=planner, option
 check-format:
 	cargo fmt --all --check
 
-lint: ## Run clippy on all code, and ruff on the Python of the lake tests
+lint: ## Run clippy on all code, and the linters of Python, JavaScript and Go
 	e2e/services/lake-tools.sh lint
+	e2e/services/sql-clients.sh lint
+	e2e/services/browser.sh lint
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 
 rustdoc:
@@ -111,7 +115,7 @@ e2e-core: ## Run only the Kubernetes scenarios that CI runs
 	e2e/run --core
 
 DEMO_PROFILE ?= release
-demo-k8s: ## Start a local Kubernetes with the operator, Kafka and two example jobs; needs root, Go and cgroup v1
+demo-k8s: ## Start a local Kubernetes with the operator, Kafka and three example jobs; needs root, Go and cgroup v1
 	@examples/kubernetes/demo check
 	@.ci/setup
 	cargo build --profile $(DEMO_PROFILE) --workspace --bins --locked
@@ -173,6 +177,12 @@ bench-lakes: setup ## Measure the Delta and Iceberg sinks, and Redis (LAKES="app
 	cargo build --release --locked --bin tiderace
 	e2e/services/lake-tools.sh python engine/connectors/lake/bench.py $(TIDERACE) $(LAKES)
 	$(if $(LAKES),,engine/connectors/redis/bench $(TIDERACE))
+
+bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP ingest, and the cost of user functions
+	cargo build --release --locked --bin tiderace
+	worker/benches/serving $(TIDERACE)
+	engine/connectors/webhook/bench.py $(TIDERACE)
+	engine/wasm/bench $(TIDERACE)
 
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace

@@ -19,16 +19,14 @@ install() {
     "$HERE/../../.ci/skip" 'the lake tests need Python 3.11 or newer, with venv' || exit 1
     exit "$1"
   fi
-  mkdir -p "$E2E_DIST"
-  exec 7>"$E2E_DIST/.lake-tools.lock"
-  flock -w 900 7 || die "timed out waiting for another installation"
-  if [ ! -e "$DIST/.complete" ]; then
-    say "installing ${PACKAGES[*]}"
-    python3 -m venv --clear "$DIST"
-    "$DIST/bin/pip" install --quiet --disable-pip-version-check "${PACKAGES[@]}" >&2
-    touch "$DIST/.complete"
-  fi
-  exec 7>&-
+  e2e_install_once "$DIST" build
+}
+
+build() {
+  say "installing ${PACKAGES[*]}"
+  python3 -m venv --clear "$DIST"
+  "$DIST/bin/pip" install --quiet --disable-pip-version-check "${PACKAGES[@]}" >&2
+  touch "$DIST/.complete"
 }
 
 case ${1:-} in
@@ -40,7 +38,8 @@ case ${1:-} in
   lint)
     install 0
     cd "$HERE/../.."
-    "$DIST/bin/ruff" check --quiet --no-cache engine/connectors/{lake,delta,iceberg,mongodb} worker/tests
+    "$DIST/bin/ruff" check --quiet --no-cache engine/connectors/{lake,delta,iceberg,mongodb,webhook} worker/tests
+    "$DIST/bin/mypy" --strict --no-site-packages --cache-dir /dev/null engine/connectors/webhook/bench.py
     "$DIST/bin/mypy" --strict --ignore-missing-imports --no-site-packages --cache-dir /dev/null engine/connectors/lake/bench.py ;;
   *) die "usage: ${0##*/} install|available|lint|python ARGUMENT…" ;;
 esac

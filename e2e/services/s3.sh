@@ -31,12 +31,7 @@ do_available() { skip 77; }
 do_install() {
   [ ! -e "$DIST/.complete" ] || return 0
   skip 0
-  mkdir -p "$E2E_DIST"
-  # Tests have separate homes but share the download.
-  exec 7>"$E2E_DIST/.versitygw.lock"
-  flock -w 900 7 || die "timed out waiting for another build of $VERSION"
-  if [ ! -e "$DIST/.complete" ]; then build; fi
-  exec 7>&-
+  e2e_install_once "$DIST" build
 }
 
 build() {

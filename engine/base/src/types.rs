@@ -112,7 +112,7 @@ fn declared_time_digits(sql_type: &SqlType) -> Option<u8> {
         }
         _ => None,
     };
-    declared.and_then(|digits| u8::try_from(digits).ok()).filter(|digits| *digits <= TIME_DIGITS_MAX)
+    declared.and_then(|digits| u8::try_from(digits).ok()).map(|digits| digits.min(TIME_DIGITS_MAX))
 }
 
 /// Sets the field's fractional-second precision.
@@ -192,7 +192,8 @@ fn simple(sql_type: &SqlType) -> Result<DataType> {
 }
 
 fn times(sql_type: &SqlType, precision: Option<u64>) -> Result<()> {
-    if precision.unwrap_or(6) <= 6 {
+    // As in PostgreSQL, more than six digits are reduced to six. A job gets a note.
+    if precision.unwrap_or(6) <= 9 {
         return Ok(());
     }
     Err(Diagnostic::new(Code::UnknownType, format!("precision of {sql_type} is not supported"))

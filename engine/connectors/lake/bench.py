@@ -116,8 +116,8 @@ def upserts() -> None:
 
 
 def history() -> None:
-    """Commits follow each other without a pause, so their rate shows the time of one."""
-    source = f"""SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '1 ms';
+    """Checkpoints have the shortest interval, so the rate of commits shows the time of one, or 10 ms if it is less."""
+    source = f"""SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '10 ms';
         CREATE TABLE input ({COLUMNS}) WITH ('connector' = 'datagen', 'rows-per-second' = '200000', 'fields.name.length' = '12');"""
     for kind in FORMATS:
         job, reached = start(source + table("target", kind, "out") + COPY, "--cores", "1"), []
@@ -138,17 +138,20 @@ def history() -> None:
 
 
 def partitions() -> None:
+    """The resident size includes the program's code, which is mapped from its file."""
     for kind in FORMATS:
         target = table("target", kind, "out", clause="PARTITIONED BY (shop)")
-        job, peak = start(table("input", "parquet", "rows") + target + COPY, "--memory", "256Mi"), 0
+        job, peaks = start(table("input", "parquet", "rows") + target + COPY, "--memory", "256Mi"), {"VmHWM": 0, "RssFile": 0}
         began = time.perf_counter()
         while job.poll() is None:
-            peak = max([peak, *map(int, re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{job.pid}/status").read_text()))])
+            for name, kib in re.findall(r"(VmHWM|RssFile):\s+(\d+)", Path(f"/proc/{job.pid}/status").read_text()):
+                peaks[name] = max(peaks[name], int(kib) // 1024)
             time.sleep(0.02)
         finish(job)
         taken = time.perf_counter() - began
         check_and_remove(kind, "out", totals("parquet", "rows"))
-        print(f"1000 partitions with --memory 256Mi, {kind}: peak {peak // 1024} MiB, {ROWS / taken / 1e6:.2f} M rows/s")
+        print(f"1000 partitions with --memory 256Mi, {kind}: {ROWS / taken / 1e6:.2f} M rows/s;", end=" ")
+        print(f"peak {peaks['VmHWM']} MiB, of which {peaks['RssFile']} are code")
 
 
 def main() -> None:

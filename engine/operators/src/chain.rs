@@ -425,7 +425,9 @@ fn classify_for_row(error: &DataFusionError) -> (Code, String) {
         },
         // Our own functions have readable messages.
         DataFusionError::External(inner) => match inner.downcast_ref::<Diagnostic>() {
-            Some(ours) if ours.code == Code::NullEventTime => return (ours.code, ours.message.clone()),
+            Some(ours) if matches!(ours.code, Code::NullEventTime | Code::FunctionFailed) => {
+                return (ours.code, ours.message.clone());
+            }
             Some(ours) => return (ours.code, value(&ours.message)),
             None => inner.to_string(),
         },

@@ -116,6 +116,12 @@ pub trait Operator: Send {
         Ok(None)
     }
 
+    /// Returns `self` if it keeps a materialized view.
+    #[doc(hidden)]
+    fn as_view(&mut self) -> Option<&mut crate::materialize::Materialize> {
+        None
+    }
+
     /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<crate::lookup::LookupCounts> {
         None

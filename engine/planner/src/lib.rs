@@ -11,11 +11,12 @@
 //! | module | what it does |
 //! |---|---|
 //! | `parse` | **stage 1**: text to syntax trees |
-//! | `diagnostics` | translates and locates errors; records the trace |
 //! | `normalize` | **stage 2**: one form for each construct; rejects unsupported clauses |
 //! | `settings` | `SET`, editions, plan versions, the definition that checkpoints store |
+//! | `diagnostics` | translates and locates errors; records the trace |
 //! | `qualify` | catalogs, qualified names and OPTIONS hints to plain tables |
 //! | `catalog` | tables, views and sinks by name |
+//! | `user_functions` | calls of modules, Rust functions and compiled SQL bodies |
 //! | `expr` | helpers for logical expressions and plans |
 //! | `workarounds` | faults of DataFusion, each with a test that fails once it is fixed |
 //! | `compile` | logical expressions to fused chains |
@@ -55,6 +56,7 @@ mod qualify;
 mod settings;
 pub mod sql;
 mod stream;
+mod user_functions;
 mod workarounds;
 
 use tiderace_base::{error, ids, time};

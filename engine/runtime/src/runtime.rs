@@ -3,10 +3,10 @@
 pub use tiderace_protocol as protocol;
 pub use tiderace_protocol::{Outcome, StopReason};
 
-#[doc(hidden)]
-pub use crate::checkpoint::{CompletedCheckpoint, positions};
 pub use crate::checkpoint::{CheckpointLocation, StoredJob, StoredJobs};
 pub use crate::checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
+#[doc(hidden)]
+pub use crate::checkpoint::{CompletedCheckpoint, positions};
 pub use crate::cluster::{NetworkStats, Worker};
 pub use crate::cores::env;
 #[doc(hidden)]

@@ -21,5 +21,6 @@ mod runtime;
 mod slt;
 mod state;
 mod time_joins;
+mod user_functions;
 mod worker_connectors;
 mod workers;

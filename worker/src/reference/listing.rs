@@ -6,7 +6,7 @@ use tiderace_engine::connect::table_options::{TABLE_OPTIONS, WATERMARK_OPTIONS, 
 use tiderace_engine::connect::{ConnectorSpec, Connectors, OptionSpec, OptionType};
 use tiderace_engine::format::{self, FormatSpec};
 use tiderace_engine::functions;
-use tiderace_engine::operators::aggregate::AggregateFunction;
+use tiderace_engine::operators::aggregate::{AggregateFunction, statistic};
 use tiderace_engine::plan::SETTINGS;
 
 use crate::cli::args::ListFormat;
@@ -144,12 +144,13 @@ fn all_functions() -> Vec<Listed> {
         aliases: f.aliases,
         doc: without_links(&f.doc),
     });
-    let aggregate = AggregateFunction::NAMES.iter().map(|(function, names)| Listed {
+    let basic = AggregateFunction::NAMES.iter().map(|(function, names)| (*names, function.usage().0, function.usage().1));
+    let aggregate = basic.chain(statistic::REFERENCE.iter().copied()).map(|(names, signature, doc)| Listed {
         family: "aggregate".to_owned(),
-        name: function.name().to_owned(),
-        signature: function.usage().0.to_owned(),
+        name: names[0].to_owned(),
+        signature: signature.to_owned(),
         aliases: names[1..].iter().map(|n| (*n).to_owned()).collect(),
-        doc: function.usage().1.to_owned(),
+        doc: doc.to_owned(),
     });
     let mut all: Vec<_> = scalar.chain(aggregate).collect();
     all.sort_by(|a, b| (&a.family, &a.name).cmp(&(&b.family, &b.name)));

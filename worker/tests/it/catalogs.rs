@@ -1,15 +1,15 @@
 //! Iceberg catalogs and OPTIONS hints in jobs, and `schema`, `query` and `test` with lake tables.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use tiderace_engine::connect::Connectors;
 use tiderace_engine::plan::{JobPlan, Planner};
 
+use crate::commands::{assert_refused, command, query, stdout};
 use crate::object_stores::start_s3;
 use crate::savepoints::{Site, files_in};
-use crate::{Outcome, tiderace_with};
+use crate::tiderace_with;
 
 /// Never contacted.
 const REST: &str = "CREATE CATALOG lake WITH ('type' = 'iceberg', 'catalog-type' = 'rest', 'uri' = 'http://127.0.0.1:1',
@@ -25,31 +25,6 @@ const COLUMNS: &str = "(
 
 fn hadoop(warehouse: &str) -> String {
     format!("CREATE CATALOG lake WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = {warehouse});")
-}
-
-fn command(site: &Site, arguments: &[&str]) -> Outcome {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
-    command.args(["--log", "json"]).args(arguments).current_dir(site.path("")).env_clear();
-    let output = command.envs(site.environment.iter().cloned()).env("XDG_CACHE_HOME", site.path("cache")).output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    Outcome { exit: output.status.code().unwrap(), rows: text(output.stdout), notes: text(output.stderr) }
-}
-
-#[track_caller]
-fn stdout(site: &Site, arguments: &[&str]) -> String {
-    let out = command(site, arguments);
-    assert_eq!(out.exit, 0, "{arguments:?}: {}{}", out.rows, out.notes);
-    out.rows
-}
-
-#[track_caller]
-fn query(site: &Site, sql: &str) -> String {
-    stdout(site, &["query", sql, "--format", "csv"])
-}
-
-#[track_caller]
-fn assert_refused(out: &Outcome, text: &str) {
-    assert!(out.exit != 0 && out.notes.contains(text), "expected {text}: {}{}", out.rows, out.notes);
 }
 
 /// Writes both formats below `root`, replaces a row, and reads them back by their folders.

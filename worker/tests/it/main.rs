@@ -6,9 +6,11 @@ mod book;
 #[cfg(feature = "full")]
 mod catalogs;
 mod checkpoints;
+mod commands;
 mod diff;
 mod editions;
 mod error_codes;
+mod flink_scripts;
 mod full_disk;
 mod inspect_state;
 mod job_tests;
@@ -21,10 +23,12 @@ mod reporting;
 mod rescale;
 mod savepoints;
 mod serve;
+mod serving;
 mod stopping;
 mod text_files;
 mod times;
 mod top;
+mod user_functions;
 mod workers;
 
 use std::io::Write;

@@ -16,8 +16,8 @@ pub enum Class {
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $class:ident, $title:literal;)*) => {
         /// A kind of problem, `TR-nnnn`. Ranges: 1000 SQL text and names, 1500 unsupported features and streaming properties,
-        /// 2000 rows at run time, 3000 connectors and formats, 4000 storage, 5000 several workers, 7000 configuration and
-        /// command line, 9000 internal errors.
+        /// 2000 rows at run time, 3000 connectors and formats, 4000 storage, 5000 several workers, 6000 serving,
+        /// 7000 configuration and command line, 9000 internal errors.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Code {
@@ -60,6 +60,7 @@ codes! {
     NothingToRun = 1011, User, "Nothing to run";
     NotGrouped = 1012, User, "Column is neither grouped nor aggregated";
     StillInUse = 1013, User, "Object is still in use";
+    InvalidFunction = 1014, User, "Invalid function definition";
     // --- SQL: unsupported features, streaming properties
     Unsupported = 1500, User, "Unsupported SQL";
     UnsupportedJoin = 1501, User, "Unsupported join or subquery";
@@ -81,6 +82,8 @@ codes! {
     NoRowOrder = 1522, User, "Rows have no order";
     QueryTooLarge = 1525, User, "Query is too large";
     EarlierPlanVersion = 1526, User, "Job uses an earlier plan version";
+    SettingWithoutEffect = 1527, User, "Flink setting has no effect";
+    ReadsOwnOutput = 1528, User, "Job reads a table that it writes";
     InvalidTimeJoin = 1540, User, "Invalid ASOF, temporal or lookup join";
     // --- rows at run time
     RowExpression = 2000, User, "Expression failed on a row";
@@ -97,6 +100,7 @@ codes! {
     CrossJoinTooLarge = 2020, User, "Cross join is too large";
     SubqueryRows = 2021, User, "Scalar subquery returned more than one row";
     LookupTooLarge = 2030, User, "Lookup table exceeds its memory limit";
+    FunctionFailed = 2040, User, "User function failed";
     // --- connectors and formats
     UnknownConnector = 3000, User, "Unknown connector";
     UnknownFormat = 3001, User, "Unknown format";
@@ -159,6 +163,17 @@ codes! {
     NeedsOneWorker = 5004, User, "Job cannot run on several workers";
     InputDiffers = 5005, Retryable, "Workers see different input";
     RaftFailed = 5006, Fatal, "Cannot read or write the Raft log";
+    // --- serving
+    LoginFailed = 6000, User, "Login failed";
+    PermissionDenied = 6001, User, "Permission denied";
+    ReadOnly = 6002, User, "Statement is not allowed on a running job";
+    ClientLimit = 6003, User, "Client exceeded a limit";
+    QueryCanceled = 6004, User, "Statement was canceled";
+    ViewNotServed = 6005, Retryable, "View is not being served";
+    HistoryGone = 6006, User, "Changes are no longer available";
+    IngestUnavailable = 6007, Retryable, "Table cannot accept rows now";
+    IngestLogFailed = 6008, Fatal, "Cannot read or write a webhook table's log";
+    AcknowledgedRowsMissing = 6009, User, "Start would lose acknowledged rows";
     // --- configuration, command line
     InvalidManifest = 7000, User, "Invalid manifest";
     FileUnreadable = 7001, User, "Cannot read file";

@@ -12,6 +12,9 @@ use crate::connect::{Connectors, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::s3::{self, Client};
 
+/// How many folders on S3 are checked at once.
+const LISTINGS_MAX: usize = 32;
+
 #[derive(Clone, Copy)]
 enum Layout {
     Delta,
@@ -99,19 +102,18 @@ pub(super) fn refuse_data_files(path: &str, pattern: &Pattern, files: &[FileInfo
     if matches!(files[..], [only] if own_path(only) == pattern.base()) {
         return Ok(());
     }
-    // On S3 each folder costs requests, so only those of the first and the last file are checked.
-    let step = if pattern.client().is_some() { files.len().max(2) - 1 } else { 1 };
-    let parents: BTreeSet<PathBuf> =
-        files.iter().step_by(step).filter_map(|file| Some(own_path(file).parent()?.to_owned())).collect();
+    let parents: BTreeSet<PathBuf> = files.iter().filter_map(|file| Some(own_path(file).parent()?.to_owned())).collect();
     let parents = Vec::from_iter(parents.iter().map(|parent| absolute(pattern, parent)));
-    for folder in BTreeSet::from_iter(parents.iter().flat_map(|parent| parent.ancestors())) {
-        if layout_of(pattern, folder)?.is_some() {
-            let table = literal(&shown(pattern, folder));
-            let message = format!("'{path}' matches data files of the lake table {table}, which may hold deleted rows");
-            return Err(Diagnostic::new(Code::InvalidArgument, message).hint(format!("read the table itself: FROM {table}")));
+    let folders = Vec::from_iter(BTreeSet::from_iter(parents.iter().flat_map(|parent| parent.ancestors())));
+    let check = |folder: &&Path| {
+        if layout_of(pattern, folder)?.is_none() {
+            return Ok(());
         }
-    }
-    Ok(())
+        let table = literal(&shown(pattern, folder));
+        let message = format!("'{path}' matches data files of the lake table {table}, which may hold deleted rows");
+        Err(Diagnostic::new(Code::InvalidArgument, message).hint(format!("read the table itself: FROM {table}")))
+    };
+    s3::in_parallel(&folders, pattern.client().map_or(1, |_| LISTINGS_MAX), check).map(drop)
 }
 
 /// `folder` is a local path, or a key in the pattern's bucket.

@@ -105,6 +105,7 @@ impl Settings {
             catalog: catalog::open(options, sql_name, &store, access)?,
             store,
             reference: read_reference(options, writes)?,
+            is_time_travel: !writes && [SNAPSHOT, AS_OF, TAG].iter().any(|key| options.contains(key)),
             snapshots: if writes { Snapshots::Refs } else { Snapshots::All },
             declared: read_properties(options)?,
             lists: Recent::default(),

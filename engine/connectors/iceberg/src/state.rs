@@ -24,6 +24,8 @@ pub(crate) struct Shared {
     pub catalog: Arc<dyn Catalog>,
     /// The branch or tag in use.
     pub reference: String,
+    /// Whether a snapshot has the columns that it was written with, instead of today's.
+    pub is_time_travel: bool,
     /// Sinks don't need the history.
     pub snapshots: Snapshots,
     /// The table properties among the options.

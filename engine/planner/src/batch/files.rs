@@ -161,6 +161,7 @@ impl BatchSession {
         let internal = |error| Diagnostic::new(Code::Internal, format!("cannot prepare the query: {error}"));
         let state = session_state(Some(self.environment.clone()), self.settings.zone, self.version).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
+        self.functions.declared().for_each(|function| context.register_udf(function.as_ref().clone()));
         for (name, table) in read.tables {
             context.register_table(datafusion::common::TableReference::bare(name), table).map_err(internal)?;
         }
@@ -385,7 +386,7 @@ fn too_deep() -> Diagnostic {
 }
 
 /// A join may run for a long time between input batches, so make it interruptible too.
-fn interruptible(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+pub(super) fn interruptible(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     let done = plan.transform_up(|node| {
         Ok(if node.name().contains("Join") {
             Transformed::yes(Arc::new(CooperativeExec::new(node)) as Arc<dyn ExecutionPlan>)

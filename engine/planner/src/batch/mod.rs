@@ -15,10 +15,12 @@ pub(crate) mod files;
 pub(crate) mod functions;
 pub(crate) mod merge;
 pub(crate) mod overloads;
+pub(crate) mod parameters;
 pub(crate) mod reading;
 pub(crate) mod relations;
 pub(crate) mod scopes;
 pub(crate) mod select_list;
+pub(crate) mod served;
 pub(crate) mod shadowing;
 pub(crate) mod state;
 pub(crate) mod stored;
@@ -26,6 +28,7 @@ pub(crate) mod summary;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod user_functions;
 pub(crate) mod view_query;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +42,7 @@ use sqlparser::ast::Query;
 
 use self::answer::Answer;
 use self::reading::Reading;
+use crate::bind::user_functions::registry::UserFunctions;
 use crate::catalog::Catalog;
 use crate::connect::Connectors;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
@@ -75,6 +79,7 @@ pub struct BatchSession {
     connectors: Connectors,
     namespaces: Namespaces,
     catalog: Catalog,
+    functions: UserFunctions,
     /// The queries of views, by name.
     views: BTreeMap<String, Box<Query>>,
     /// The tables of `CREATE TABLE … AS`, by name. The catalog has them as views.
@@ -111,6 +116,7 @@ impl BatchSession {
             connectors: Connectors::default(),
             namespaces: Namespaces::for_batch(),
             catalog: Catalog::default(),
+            functions: UserFunctions::default(),
             views: BTreeMap::new(),
             stored: BTreeMap::new(),
             notes: Vec::new(),
@@ -169,18 +175,23 @@ impl BatchSession {
 
     /// Executes a statement. `reading` reports progress and allows cancellation.
     pub fn execute(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
+        let declarations = self.namespaces.declarations.clone();
         let Some(mut statement) = self.namespaces.resolve(statement.clone(), &self.connectors)? else { return Ok(Reply::Done) };
         if let StatementKind::CreateTable(create) = &mut statement.kind {
             create.options.set_connectors(&self.connectors);
         }
         let answer = self.statement(&statement, reading);
         answer.map_err(|error| {
+            self.namespaces.declarations = declarations;
             let place = error.span.unwrap_or(statement.span);
             error.at(place)
         })
     }
 
     fn statement(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
+        if let Some(reply) = self.function_statement(statement)? {
+            return Ok(reply);
+        }
         let job = |what: &str| {
             Diagnostic::new(Code::Unsupported, format!("{what} is only supported in jobs"))
                 .hint("save it to a file and run: tiderace run job.sql")
@@ -240,7 +251,7 @@ impl BatchSession {
                     Diagnostic::new(Code::Unsupported, "EXPLAIN is only supported in jobs").hint("run: tiderace explain job.sql")
                 );
             }
-            StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION")),
+            StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION … AS 'class'")),
             StatementKind::Set(set) => {
                 self.settings.set(&set.key, &set.value, Some(set.key_span))?;
                 crate::connect::s3::add_setting(&mut self.s3_settings, &set.key, &set.value)?;

@@ -58,9 +58,8 @@ pub(crate) fn session_state(
     for total in [ExactTotal::default(), ExactTotal::average()] {
         state.register_udaf(Arc::new(AggregateUDF::new_from_impl(total)))?;
     }
-    state.register_udaf(Arc::new(crate::workarounds::percentile::percentile_cont()))?;
-    for deviation in deviations() {
-        state.register_udaf(Arc::new(deviation))?;
+    for function in deviations().chain(crate::bind::statistics::shared()) {
+        state.register_udaf(Arc::new(function))?;
     }
     Ok(state)
 }

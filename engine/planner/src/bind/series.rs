@@ -14,7 +14,7 @@ use sqlparser::tokenizer::Span;
 
 use super::choice::Choice;
 use crate::normalize::{group_window, unique_names};
-use crate::operators::aggregate::AggregateFunction;
+use crate::operators::aggregate::statistic::is_aggregate;
 use crate::parse::{names, walk};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
@@ -178,7 +178,7 @@ struct Calls<'r> {
 fn allows_no_rows(expr: &Expr) -> bool {
     let Expr::Function(call) = expr else { return matches!(expr, Expr::Case { .. }) || Choice::Fallback.is(expr) };
     let name = lower_case(&call.name);
-    call.over.is_some() || CONDITIONAL.contains(&name.as_str()) || AggregateFunction::from_name(&name).is_some()
+    call.over.is_some() || CONDITIONAL.contains(&name.as_str()) || is_aggregate(&name)
 }
 
 impl VisitorMut for Calls<'_> {

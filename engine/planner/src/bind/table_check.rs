@@ -38,18 +38,22 @@ pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
     }
     for (at, ident) in def.partitioned_by.iter().zip(&create.partitioned_by) {
         let refused = |message| Diagnostic::new(Code::UnsupportedSchema, message).at(span_of(ident.span));
-        if !connector.takes_partitions {
-            let message =
-                format!("cannot partition `{}`: connector '{}' does not support PARTITIONED BY", def.name, connector.name);
-            return Err(refused(message)
-                .hint("remove PARTITIONED BY, or use the 'filesystem' connector, which writes one folder per value"));
-        }
+        takes_partitions(&def.name, connector).map_err(|error| error.at(span_of(ident.span)))?;
         if !matches!(def.columns[*at].source, ColumnSource::Physical) {
             let message = format!("`{}` is PARTITIONED BY `{}`, which is not a physical column", def.name, ident.value);
             return Err(refused(message).hint("partition values are stored in file paths, so name a physical column"));
         }
     }
     Ok(())
+}
+
+pub(crate) fn takes_partitions(table: &str, connector: &ConnectorSpec) -> Result<()> {
+    if connector.takes_partitions {
+        return Ok(());
+    }
+    let message = format!("cannot partition `{table}`: connector '{}' does not support PARTITIONED BY", connector.name);
+    Err(Diagnostic::new(Code::UnsupportedSchema, message)
+        .hint("remove PARTITIONED BY, or use the 'filesystem' connector, which writes one folder per value"))
 }
 
 /// Rejects expressions that need more than one row: aggregates, OVER windows, subqueries. `what` names the context, as in "the

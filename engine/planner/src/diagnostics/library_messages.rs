@@ -324,7 +324,9 @@ fn shape(line: &str) -> Option<Diagnostic> {
         return Some(Diagnostic::new(Code::UnknownTable, line.to_owned()));
     }
     if let Some(name) = line.strip_prefix("Invalid qualifier ") {
-        return Some(no_relation(name).hint("use the table's alias if it has one; .* on a ROW column is not supported: list its fields"));
+        return Some(
+            no_relation(name).hint("use the table's alias if it has one; .* on a ROW column is not supported: list its fields"),
+        );
     }
     if lower.contains("unique expression names") {
         let name = between(line, "expression \"", "\"").unwrap_or("?");

@@ -15,6 +15,7 @@ use crate::settings::edition::Edition;
 use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
+use crate::user_functions::modules::Modules;
 
 /// Raised when older builds would misread a record. They ignore new fields.
 const FORMAT: u32 = 1;
@@ -27,6 +28,8 @@ pub(super) struct JobRecord {
     /// The variables whose values are not stored.
     withheld_variables: BTreeSet<String>,
     settings: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Modules::is_empty")]
+    pub modules: Modules,
     edition: u32,
     plan_version: u32,
     pub cores: usize,
@@ -75,6 +78,7 @@ impl JobRecord {
             secrets,
             withheld_variables: variables,
             settings: planner.config.iter().filter(is_stored).map(|(key, value)| (key.clone(), value.clone())).collect(),
+            modules: job.modules.clone(),
             edition: match job.edition() {
                 Edition::First => 1,
                 Edition::Second => 2,
@@ -163,6 +167,7 @@ impl JobRecord {
             .edition(edition)
             .version(version);
         planner.inherited = self.inherited();
+        planner.functions.modules = self.modules.clone();
         let mut job = planner.plan(&self.sql)?;
         job.incomplete = self.incomplete();
         if !self.describes(&job) {

@@ -89,6 +89,13 @@ impl Planner {
     #[must_use]
     pub fn inherit(mut self, record: &str) -> Self {
         self.inherited = JobRecord::decode(record).map(|record| record.inherited()).unwrap_or_default();
+        self.stored_modules(record)
+    }
+
+    /// Takes WebAssembly modules from a job's record instead of their files, which may have changed since.
+    #[must_use]
+    pub fn stored_modules(mut self, record: &str) -> Self {
+        self.functions.modules = JobRecord::decode(record).map(|record| record.modules).unwrap_or_default();
         self
     }
 

@@ -25,6 +25,7 @@ use crate::compile::scaled_column::ScaledColumn;
 use crate::compile::true_if_error::TrueIfError;
 use crate::functions::CheckedCall;
 use crate::optimize::checked_expressions::compiled_body;
+use crate::user_functions::call::{Implementation, UserCall};
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
 
@@ -324,6 +325,11 @@ impl<'c> Scope<'c> {
         if let Some(body) = compiled_body(function) {
             return Scope::new(&as_columns()).term(body);
         }
+        let name = match UserCall::of(function).map(|call| &call.implementation) {
+            Some(Implementation::Sql { body, .. }) => return Scope::new(&as_columns()).term(body),
+            Some(Implementation::External { identity, .. }) => identity.as_str(),
+            None => function.name(),
+        };
         if let Some(steps) = steps_of(function) {
             let mut values = as_columns();
             for (step, places) in steps {
@@ -334,7 +340,6 @@ impl<'c> Scope<'c> {
             return values.pop().map_or_else(|| "null".into(), |last| last.term);
         }
         let parameters = parameters(&format!("{:?}", function.inner()));
-        let name = function.name();
         let only_checks = name == "fit_declared_length" && parameters.contains("checks: true");
         match args {
             [value] if only_checks || IDENTITIES.contains(&name) => self.term(value),

@@ -9,6 +9,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Ope
 
 use super::{any_expression, subquery_of};
 use crate::functions::{DECIMAL_QUOTIENT, INTERVAL_DIVIDED, NUMBER_CAST, NUMBER_TRY_CAST};
+use crate::user_functions::call::UserCall;
 
 /// The name of a batch query's compiled expression, if that is undefined for some values.
 pub(crate) const COMPILED_PARTIAL: &str = "compiled_partial";
@@ -30,6 +31,15 @@ const PARTIAL: &[&str] = &[
     "chr",
     "decode",
     "element",
+    "from_base64",
+    "json",
+    "json_exists_with",
+    "json_query_with",
+    "json_value_with",
+    "map_from_arrays",
+    "bitmap_from_bytes",
+    "convert_tz",
+    "like_escape",
     "make_date",
     "make_time",
     "parse_json",
@@ -119,7 +129,7 @@ fn is_partial_step(expr: &Expr, schema: &DFSchema) -> bool {
             name if name == DECIMAL_QUOTIENT || name == INTERVAL_DIVIDED || name.starts_with("regexp_") => {
                 call.args.get(1).is_some_and(varies)
             }
-            name => PARTIAL.contains(&name),
+            name => PARTIAL.contains(&name) || UserCall::is_partial(&call.func),
         },
         _ => false,
     }

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
 
 use super::{
-    array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, json, named_window, numbers,
-    row_values, standard_forms, state_ttl, time_join, unique_names, unnest, unsupported, values,
+    array_query, balance, cast_names, distinct_on, fetch, function_forms, group_window, grouping, hints, json, named_window,
+    numbers, row_values, standard_forms, state_ttl, time_join, unique_names, unnest, unsupported, values,
 };
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};

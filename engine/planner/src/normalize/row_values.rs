@@ -168,9 +168,7 @@ fn operand(row: &Expr) -> Result<Option<Vec<Expr>>> {
 /// The row before IN moves into the subquery's WHERE, where it can't aggregate.
 fn check_not_aggregated(row: &Expr) -> Result<()> {
     let found = walk::outer_expressions_mut(&mut row.clone(), |part| match part {
-        Expr::Function(it) if is_aggregate(&names::last(&it.name)) => {
-            ControlFlow::Break(())
-        }
+        Expr::Function(it) if is_aggregate(&names::last(&it.name)) => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     });
     if found.is_continue() {

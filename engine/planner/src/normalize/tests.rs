@@ -309,8 +309,6 @@ fn what_can_not_be_run_is_refused_with_its_code() {
         ("CREATE TABLE t (a INT) WITH ('k' = '1', 'k' = '2')", Code::DuplicateName, "'k'"),
         ("CREATE TABLE t (a INT DEFAULT 1)", Code::Unsupported, "DEFAULT"),
         ("CREATE TABLE t (a INT, PRIMARY KEY (a) ENFORCED)", Code::Unsupported, "ENFORCED"),
-        ("CREATE TABLE t AS SELECT 1", Code::Unsupported, "AS"),
-        ("CREATE TABLE t (a INT) LIKE x", Code::Unsupported, "LIKE"),
         ("CREATE TABLE t (a INT, WATERMARK FOR a AS a, WATERMARK FOR a AS a)", Code::Syntax, "WATERMARK FOR a AS a"),
         ("SELECT a FROM t u /*+ OPTIONS('a'='b') */", Code::UnknownHint, "/*+ OPTIONS('a'='b') */"),
         ("ALTER TABLE t ADD c INT", Code::Unsupported, "ALTER"),

@@ -6,7 +6,7 @@
 use sqlparser::ast::{Ident, ObjectNamePart};
 use sqlparser::parser::Parser;
 
-use super::ast::{CreateTable, StatementKind, TableRole};
+use super::ast::{CreateTable, StatementKind};
 use super::marker::marker;
 use super::options;
 use super::script::{Parsed, take_word, take_words};
@@ -67,17 +67,5 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<Option<Statem
     name.0.insert(0, ObjectNamePart::Identifier(Ident::new(action.marker())));
     let comment = if creates && take_word(parser, "COMMENT") { Some(parser.parse_literal_string()?) } else { None };
     let options = if creates && take_word(parser, "WITH") { options::parse(parser)? } else { Options::default() };
-    Ok(Some(StatementKind::CreateTable(CreateTable {
-        name,
-        role: TableRole::Table,
-        if_not_exists,
-        or_replace: false,
-        columns: Vec::new(),
-        primary_key: Vec::new(),
-        watermark: None,
-        partitioned_by: Vec::new(),
-        comment,
-        options,
-        span,
-    })))
+    Ok(Some(StatementKind::CreateTable(CreateTable { if_not_exists, comment, options, ..super::table::empty(name, span) })))
 }

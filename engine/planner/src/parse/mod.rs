@@ -8,16 +8,22 @@
 //! after a `${…}` substitution.
 
 pub mod ast;
+pub(crate) mod calls;
 pub(crate) mod catalog;
 pub(crate) mod dialect;
 pub(crate) mod emit;
+pub(crate) mod function;
+pub(crate) mod index;
 pub mod interval;
+pub(crate) mod json;
 pub(crate) mod keyword;
+pub(crate) mod like;
 pub(crate) mod lookup_hint;
 pub(crate) mod marker;
 pub mod names;
 pub(crate) mod options;
 pub(crate) mod options_hint;
+pub(crate) mod predicates;
 pub(crate) mod query;
 pub(crate) mod script;
 pub(crate) mod shorthand;

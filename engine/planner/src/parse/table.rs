@@ -8,7 +8,7 @@ use sqlparser::tokenizer::Token;
 use super::ast::{ColumnDef, ColumnKind, CreateSink, CreateTable, StatementKind, TableRole, Watermark};
 use super::keyword::is_word;
 use super::script::{Parsed, expect_word, next_span, span_since, take_word, take_words};
-use super::{options, query};
+use super::{like, options, query};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Span};
 
@@ -35,9 +35,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
     let mut body = Body::default();
-    let mut has_body = false;
     if parser.consume_token(&Token::LParen) {
-        has_body = true;
         elements(parser, &mut body, &name)?;
     }
     let mut comment = None;
@@ -58,19 +56,12 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             with = Some(options::parse(parser)?);
         } else if head.role == TableRole::Sink && from.is_none() && take_word(parser, "FROM") {
             from = Some(query::select_all(parser.parse_object_name(false)?));
-        } else if head.role == TableRole::Sink && from.is_none() && take_word(parser, "AS") {
+        } else if head.role != TableRole::Source && from.is_none() && take_word(parser, "AS") {
             from = Some(query::parse(parser)?);
             break;
-        } else if take_word(parser, "AS") {
-            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} AS SELECT is not supported in jobs"))
-                .at(start)
-                .hint("to name a query, write CREATE VIEW; to store its rows, CREATE SINK … AS SELECT or INSERT INTO")
-                .into());
-        } else if take_word(parser, "LIKE") {
-            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} LIKE is not supported"))
-                .at(start)
-                .hint("list the columns")
-                .into());
+        } else if from.is_none() && take_word(parser, "LIKE") {
+            body.columns.push(like::parse(parser, head.span)?);
+            break;
         } else if take_word(parser, "DISTRIBUTED") {
             return Err(Diagnostic::new(Code::Unsupported, "DISTRIBUTED BY is not supported").at(start).into());
         } else {
@@ -81,7 +72,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let span = head.span;
     if let Some(query) = from {
         if let Some(column) = body.columns.first() {
-            return Err(Diagnostic::new(Code::Syntax, format!("sink {name} cannot have both a column list and a query"))
+            return Err(Diagnostic::new(Code::Syntax, format!("{name} cannot have both a column list and a query"))
                 .at(column.span)
                 .hint("remove the column list; rename columns with AS in the query")
                 .into());
@@ -101,7 +92,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             span,
         }));
     }
-    if !has_body || body.columns.is_empty() {
+    if body.columns.is_empty() {
         let hint = match head.role {
             TableRole::Sink => "add a column list, FROM name, or AS SELECT …",
             _ => "list its columns in parentheses: (name type, …)",
@@ -121,6 +112,23 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
         options,
         span,
     }))
+}
+
+/// A table without columns, which carries a statement that [`StatementKind`] has no variant for.
+pub(super) fn empty(name: ObjectName, span: Span) -> CreateTable {
+    CreateTable {
+        name,
+        role: TableRole::Table,
+        if_not_exists: false,
+        or_replace: false,
+        columns: Vec::new(),
+        primary_key: Vec::new(),
+        watermark: None,
+        partitioned_by: Vec::new(),
+        comment: None,
+        options: Options::default(),
+        span,
+    }
 }
 
 /// Everything up to the closing parenthesis.

@@ -47,6 +47,7 @@ mod tests {
             ("TIMESTAMP(3)", "TIMESTAMP(3)"),
             ("TIMESTAMP(3) WITHOUT TIME ZONE", "TIMESTAMP(3)"),
             ("TIMESTAMP_LTZ(3)", "TIMESTAMP_LTZ(3)"),
+            ("TIMESTAMP(9)", "TIMESTAMP"),
             ("TIMESTAMP(0)", "TIMESTAMP(0)"),
             ("ROW<at TIMESTAMP(3)>", "ROW<at TIMESTAMP(3)>"),
             ("TIMESTAMP WITH LOCAL TIME ZONE", "TIMESTAMP_LTZ"),
@@ -81,11 +82,11 @@ mod tests {
             "STRNG",
             "DECIMAL(39, 2)",
             "DECIMAL(3, 4)",
-            "TIMESTAMP(9)",
+            "TIMESTAMP(10)",
             "UUID",
             "VARCHAR(0)",
             "ROW<a INT, a INT>",
-            "TIMESTAMP_LTZ(7)",
+            "TIMESTAMP_LTZ(10)",
         ] {
             let error = column_type(sql).unwrap_err();
             assert!(matches!(error.code, Code::UnknownType | Code::DuplicateName), "{sql}: {error}");

@@ -1,4 +1,4 @@
-//! Resolves catalogs, qualified names and OPTIONS hints, so that later stages see only tables with one name and one set of options.
+//! Resolves catalogs, qualified names, LIKE and OPTIONS hints, so that later stages see only tables with one name and one set of options.
 //!
 //! ```text
 //! USE lake.db; CREATE TABLE t (…)    ─ namespaces ─▶  CREATE TABLE "lake.db.t" (…) WITH (the catalog's options)
@@ -7,6 +7,8 @@
 //! A job that uses none of these is left unchanged.
 
 mod catalog_type;
+mod current_database;
+mod like;
 pub(crate) mod namespaces;
 mod references;
 mod variants;

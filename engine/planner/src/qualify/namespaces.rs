@@ -52,7 +52,14 @@ impl Namespaces {
     pub(crate) fn for_job() -> Self {
         let databases = vec!["default_database".to_owned()];
         let built_in = NamedCatalog { name: "default_catalog".to_owned(), kind: CatalogType::InMemory, databases };
-        Self { catalogs: vec![built_in], current: Database::default(), declared: BTreeMap::new(), mode: Mode::Job, declarations: Declarations::default(), indexes: Vec::new() }
+        Self {
+            catalogs: vec![built_in],
+            current: Database::default(),
+            declared: BTreeMap::new(),
+            mode: Mode::Job,
+            declarations: Declarations::default(),
+            indexes: Vec::new(),
+        }
     }
 
     pub(crate) fn for_batch() -> Self {

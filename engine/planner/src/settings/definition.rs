@@ -157,7 +157,9 @@ impl<'a> JobText<'a> {
 
     fn add_statement(&mut self, context: &Context<'_>, tokens: &[Token]) {
         let role = sets(tokens).map_or(Role::State, |key| context.setting_role(&key));
-        if role == Role::Runtime {
+        // An index is part of the served copy of a view, not of the state.
+        let is_index = matches!(tokens, [first, second, ..] if is_word(first, "CREATE") && is_word(second, "INDEX"));
+        if role == Role::Runtime || is_index {
             return;
         }
         let statement = match self.add_options(context, tokens) {

@@ -3,6 +3,8 @@
 pub(crate) mod compilation;
 pub(crate) mod definition;
 pub(crate) mod edition;
+pub(crate) mod flink;
+pub(crate) mod functions;
 pub(crate) mod joins;
 pub(crate) mod logical_rules;
 pub(crate) mod roles;
@@ -137,6 +139,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("true"),
         required: false,
         doc: "Whether sources decode only the columns and rows that the job reads. Set to false to measure the saving.",
+    },
+    OptionSpec {
+        key: functions::SETTING,
+        kind: OptionType::Choice(&["postgresql", "flink"]),
+        default: Some("postgresql"),
+        required: false,
+        doc: "Whose result a function has where PostgreSQL and Flink differ, as for concat, log and CAST. It applies to the statements after it.",
     },
     OptionSpec {
         key: "state.directory",
@@ -391,6 +400,8 @@ impl Settings {
 
     /// Applies one setting.
     pub fn set(&mut self, key: &str, value: &str, span: Option<Span>) -> Result<()> {
+        let Some((key, value)) = flink::translate(key, value).map_err(|error| error.at(span))? else { return Ok(()) };
+        let value = value.as_str();
         // Only checked here: tables get the values through their options.
         if crate::connect::s3::add_setting(&mut BTreeMap::new(), key, value).map_err(|error| error.at(span))? {
             return Ok(());
@@ -447,6 +458,7 @@ impl Settings {
             version::SETTING => {
                 PlanVersion::parse(value).ok_or_else(|| wrong(&format!("a number from 1 to {}", PlanVersion::NEWEST)))?;
             }
+            functions::SETTING => _ = functions::Semantics::parse(value).ok_or_else(|| wrong("postgresql or flink"))?,
             compilation::SETTING => _ = Compilation::parse(value).ok_or_else(|| wrong("auto, always or never"))?,
             "explain.duration" => {
                 self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
@@ -588,7 +600,7 @@ mod tests {
             let error = Settings::default().set(spec.key, "nonsense(\0", None).unwrap_err();
             assert_eq!(error.code, Code::InvalidConfig, "{}", spec.key);
         }
-        assert_eq!(Settings::default().set("parallelism.default", "1", None).unwrap_err().code, Code::UnknownConfig);
+        assert_eq!(Settings::default().set("engine.tik", "1", None).unwrap_err().code, Code::UnknownConfig);
     }
 
     #[test]

@@ -87,6 +87,7 @@ const OPTIONS: &[(&str, Role)] = &[
 impl Role {
     /// `lengths` is the job's policy for values that are too long.
     pub(crate) fn of_setting(key: &str, lengths: LengthPolicy) -> Self {
+        let Some(key) = super::flink::own_key(key) else { return Runtime };
         match key.to_ascii_lowercase().as_str() {
             // Otherwise a retraction could be padded although its row was not.
             LENGTH_ENFORCER if lengths == LengthPolicy::TrimPad => State,

@@ -73,7 +73,7 @@ pub use revisions::remove_finished;
 pub(crate) use shared_position::SharedPosition;
 pub(crate) use start::{Start, StartNode};
 pub(crate) use stats::CheckpointMeter;
-pub use stats::CheckpointStats;
+pub use stats::{CheckpointStats, CompletedCheckpoint};
 pub use stored::StoredCheckpoint;
 pub(crate) use stored::Volume;
 pub use target::{Scratch, Shape, Target, worker_volume};

@@ -77,7 +77,13 @@ impl Job {
     /// Like [`Self::start_tuned`]. If worker 0 passes a feed, all workers send it the changes of its views.
     #[doc(hidden)]
     #[must_use]
-    pub fn start_serving(worker: Option<&Worker>, graph: Graph, options: JobOptions, tuning: Tuning, feed: Option<ViewFeed>) -> Self {
+    pub fn start_serving(
+        worker: Option<&Worker>,
+        graph: Graph,
+        options: JobOptions,
+        tuning: Tuning,
+        feed: Option<ViewFeed>,
+    ) -> Self {
         Self::launch(worker, graph, tuning.apply(options), tuning, None, feed)
     }
 

@@ -27,6 +27,11 @@ pub fn escape(value: &str) -> String {
     out
 }
 
+/// Also escapes a leading dot, which would hide the folder.
+pub(super) fn escape_column(name: &str) -> String {
+    name.strip_prefix('.').map_or_else(|| escape(name), |rest| format!("%2E{}", escape(rest)))
+}
+
 /// Unescapes part of a folder name. Invalid escapes are kept literally.
 pub fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());

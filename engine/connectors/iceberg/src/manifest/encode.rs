@@ -123,8 +123,8 @@ fn summarize(files: &[(ManifestStatus, Listed)], at: usize, kind: &PrimitiveType
     FieldSummary {
         contains_null: values().any(Option::is_none),
         contains_nan: Some(values().flatten().any(value::is_nan)),
-        lower_bound: ordered().min_by(|left, right| value::compare(left, right)).map(bound),
-        upper_bound: ordered().max_by(|left, right| value::compare(left, right)).map(bound),
+        lower_bound: ordered().min_by(|left, right| left.compare(right)).map(bound),
+        upper_bound: ordered().max_by(|left, right| left.compare(right)).map(bound),
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct Record {
     pub sequence_number: i64,
     pub timestamp_ms: i64,
     pub manifest_list: Option<String>,
+    pub schema_id: Option<i32>,
     #[serde(skip)]
     json: Box<RawValue>,
 }

@@ -14,7 +14,7 @@ use iceberg::TableUpdate;
 use iceberg::spec::{NestedFieldRef, PartitionSpecRef, TableMetadata, Transform, Type};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value as Json};
+use serde_json::{Map, Value as Json, json};
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_lake::store;
 use tiderace_lake::table::Layout;
@@ -89,6 +89,17 @@ impl Metadata {
             }
         }
         Self::new(table.build().map_err(schema::rejected)?.metadata, history)
+    }
+
+    /// For reading with an earlier schema. Today's partitioning and order may need later columns, so it has neither.
+    pub fn with_schema(&self, id: i32) -> Result<Self> {
+        let mut table = serde_json::to_value(&self.table).map_err(Diagnostic::internal)?;
+        let unpartitioned = json!({"spec-id": i32::MAX, "fields": []});
+        table["partition-specs"] = items(&table["partition-specs"]).cloned().chain([unpartitioned]).collect();
+        table["default-spec-id"] = i32::MAX.into();
+        table["default-sort-order-id"] = 0.into();
+        table["current-schema-id"] = id.into();
+        Self::new(serde_json::from_value(table).map_err(corrupt)?, self.history.clone())
     }
 
     pub fn spec(&self, id: i32) -> Result<&PartitionSpecRef> {

@@ -1,6 +1,5 @@
 //! Single values: bounds, partition values and defaults.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -35,19 +34,6 @@ fn float(value: f64) -> Value {
 
 pub(crate) fn is_nan(value: &Value) -> bool {
     matches!(value, Value::Float(bits) if f64::from_bits(*bits).is_nan())
-}
-
-/// For values of one type.
-pub(crate) fn compare(left: &Value, right: &Value) -> Ordering {
-    match (left, right) {
-        (Value::Bool(left), Value::Bool(right)) => left.cmp(right),
-        (Value::Int(left), Value::Int(right)) => left.cmp(right),
-        (Value::Float(left), Value::Float(right)) => f64::from_bits(*left).total_cmp(&f64::from_bits(*right)),
-        (Value::Decimal(left), Value::Decimal(right)) => left.cmp(right),
-        (Value::Text(left), Value::Text(right)) => left.cmp(right),
-        (Value::Bytes(left), Value::Bytes(right)) => left.cmp(right),
-        _ => Ordering::Equal,
-    }
 }
 
 /// Reads the specification's binary form.

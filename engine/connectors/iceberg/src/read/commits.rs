@@ -27,6 +27,10 @@ pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
         At::Time(time_ms) => Some(find(history, id_at(history, name, time_ms)?)?),
         _ => history.head(name),
     };
+    let metadata = match record.and_then(|record| record.schema_id) {
+        Some(id) if shared.is_time_travel && id != metadata.table.current_schema_id() => Arc::new(metadata.with_schema(id)?),
+        _ => metadata.clone(),
+    };
     Ok(Some(State { shared: shared.clone(), record: record.cloned(), metadata }))
 }
 

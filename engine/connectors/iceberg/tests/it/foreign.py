@@ -55,6 +55,7 @@ def evolved():
     table.update_spec().add_field("v", parse_transform("identity"), "old part").commit()
     append(table, [1, 2], "a")
     table.transaction().upgrade_table_version(2).commit_transaction()
+    table.manage_snapshots().create_tag(table.metadata.current_snapshot_id, "old columns").commit()
     table.update_spec().remove_field("old part").commit()
     mapping = {"schema.name-mapping.default": table.properties["schema.name-mapping.default"]}
     table.update_schema().rename_column("v", "renamed").update_column("k", LongType()).commit()

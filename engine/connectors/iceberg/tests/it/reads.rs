@@ -19,6 +19,7 @@ fn renamed_columns_imported_files_and_old_specs_are_read_and_updated() {
     let table = Table::rest(&peer!(foreign.evolved() -> String));
     let columns = "(k BIGINT PRIMARY KEY NOT ENFORCED, renamed STRING, v STRING)";
     assert_eq!(table.read(columns).unwrap(), ["1|a|None", "2|a|None", "3|imported|None", "4|imported|None", "5|polars|new"]);
+    assert_eq!(table.with("tag", "old columns").read(PLAIN).unwrap(), ["1|a", "2|a", "3|imported", "4|imported"]);
     table.insert(columns, "(1, 'b', 'x'), (3, 'b', 'y')").unwrap();
     assert_eq!(table.read(columns).unwrap(), ["1|b|x", "2|a|None", "3|b|y", "4|imported|None", "5|polars|new"]);
     assert_eq!(peer!(rows(table.name, ["k"]) -> Vec<String>), ["1", "2", "3", "4", "5"]);

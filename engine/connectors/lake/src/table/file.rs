@@ -1,6 +1,7 @@
 //! Descriptions of data files.
 
 use std::any::Any;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -93,4 +94,20 @@ pub enum Value {
     Text(String),
     /// A binary string.
     Bytes(Vec<u8>),
+}
+
+impl Value {
+    /// Orders values of one type.
+    #[must_use]
+    pub fn compare(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Bool(left), Self::Bool(right)) => left.cmp(right),
+            (Self::Int(left), Self::Int(right)) => left.cmp(right),
+            (Self::Float(left), Self::Float(right)) => f64::from_bits(*left).total_cmp(&f64::from_bits(*right)),
+            (Self::Decimal(left), Self::Decimal(right)) => left.cmp(right),
+            (Self::Text(left), Self::Text(right)) => left.cmp(right),
+            (Self::Bytes(left), Self::Bytes(right)) => left.cmp(right),
+            _ => Ordering::Equal,
+        }
+    }
 }

@@ -1,7 +1,5 @@
 //! A file's column statistics, from those of its row groups.
 
-use std::cmp::Ordering;
-
 use arrow::array::{Array, AsArray as _, RecordBatch};
 use arrow::datatypes::{DataType, Float32Type, Float64Type, SchemaRef};
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
@@ -60,7 +58,7 @@ fn nulls(chunk: &ColumnChunkMetaData) -> Option<u64> {
 fn file_bounds<'a>(chunks: impl Iterator<Item = &'a ColumnChunkMetaData>, data_type: &DataType) -> Option<(Value, Value)> {
     let filled = chunks.filter(|chunk| nulls(chunk) != Some(chunk.num_values() as u64));
     let (mins, maxes): (Vec<_>, Vec<_>) = filled.map(|chunk| bounds(chunk.statistics()?, data_type)).collect::<Option<_>>()?;
-    mins.into_iter().min_by(compare).zip(maxes.into_iter().max_by(compare))
+    mins.into_iter().min_by(Value::compare).zip(maxes.into_iter().max_by(Value::compare))
 }
 
 /// The Parquet writer has shortened long strings, and rounded their upper bounds up.
@@ -88,17 +86,5 @@ fn bounds(statistics: &Statistics, data_type: &DataType) -> Option<(Value, Value
         Statistics::ByteArray(of) => both(of, |value| bytes(value.data())),
         Statistics::FixedLenByteArray(of) => both(of, |value| bytes(value.data())),
         Statistics::Int96(_) => None,
-    }
-}
-
-fn compare(left: &Value, right: &Value) -> Ordering {
-    match (left, right) {
-        (Value::Bool(left), Value::Bool(right)) => left.cmp(right),
-        (Value::Int(left), Value::Int(right)) => left.cmp(right),
-        (Value::Float(left), Value::Float(right)) => f64::from_bits(*left).total_cmp(&f64::from_bits(*right)),
-        (Value::Decimal(left), Value::Decimal(right)) => left.cmp(right),
-        (Value::Text(left), Value::Text(right)) => left.cmp(right),
-        (Value::Bytes(left), Value::Bytes(right)) => left.cmp(right),
-        _ => unreachable!("the bounds of a column have one type"),
     }
 }

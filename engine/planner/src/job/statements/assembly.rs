@@ -179,6 +179,7 @@ impl ScriptPlanner<'_> {
         }
         empty_totals::withhold(&mut builder);
         temporal_filter::bound_downstream(&mut builder.plan);
+        crate::stream::row_times::warn_of_ttl(&builder);
         if self.settings.require_bound {
             for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys) {
                 rejected.extend(node.text.statement);

@@ -463,7 +463,9 @@ impl ScriptPlanner<'_> {
             }
         }
         // The identity knows a table only by the last part of its name.
-        let is_unused = |name: &&String| self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name);
+        let is_unused = |name: &&String| {
+            self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name)
+        };
         let unused_tables = self.tables.keys().filter(is_unused).cloned().collect();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
         let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
@@ -525,7 +527,12 @@ impl ScriptPlanner<'_> {
                     version,
                     is_version_set: self.version_setting.is_some(),
                     withheld,
-                    definition: self.options.definition(self.options.edition, version, self.text, &self.session.functions.modules),
+                    definition: self.options.definition(
+                        self.options.edition,
+                        version,
+                        self.text,
+                        &self.session.functions.modules,
+                    ),
                     modules: self.session.functions.modules,
                     identity: String::new(),
                     hint_identity: self.hint_identity,

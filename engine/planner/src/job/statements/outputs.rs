@@ -279,12 +279,7 @@ fn has_window(plan: &LogicalPlan) -> bool {
         || plan.inputs().into_iter().any(has_window)
 }
 
-fn own_columns(
-    name: &str,
-    declared: &QuerySink,
-    schema: SchemaRef,
-    program: Option<&dyn Program>,
-) -> Result<Target> {
+fn own_columns(name: &str, declared: &QuerySink, schema: SchemaRef, program: Option<&dyn Program>) -> Result<Target> {
     let (options, key, span) = (&declared.options, declared.key.as_slice(), declared.span);
     let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
     let spec = options.connectors().require(connector_name).map_err(|error| error.at(options.span("connector")))?.spec();

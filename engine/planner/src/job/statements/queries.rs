@@ -98,7 +98,7 @@ impl ScriptPlanner<'_> {
             trace.step("bind", plan.display_indent());
             let analyzed = passes.run(Phase::Analysis, plan.clone()).map_err(located)?;
             constants::check(&analyzed, &ast)?;
-            self.flink_notes.look(&plan, &ast);
+            self.flink_notes.look(&plan, &ast, self.session.semantics);
             Ok(PlannedQuery { plan, analyzed })
         };
         bind(&ast, self.trace).map_err(|error| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{Destination, Output, ScriptPlanner};
+use super::{Destination, Output, QuerySink, ScriptPlanner};
 use crate::bind::context::{Leaf, LeafKind, Relation};
 use crate::bind::field_names::name_expressions;
 use crate::bind::views::View;
@@ -31,13 +31,18 @@ impl ScriptPlanner<'_> {
             )
         };
         let key = create.primary_key.iter().map(place).collect::<Result<Vec<_>>>()?;
-        if !create.partitioned_by.is_empty() {
-            return Err(Diagnostic::new(Code::Unsupported, "CREATE SINK … AS does not support PARTITIONED BY")
-                .at(span)
-                .hint("use CREATE TABLE with columns and PARTITIONED BY, then INSERT INTO it"));
+        let partitioned_by = create.partitioned_by.iter().map(place).collect::<Result<Vec<_>>>()?;
+        if !create.options.contains("connector") {
+            return Err(Diagnostic::new(
+                Code::MissingOption,
+                format!("`{name}` needs the option 'connector' to store its query's rows"),
+            )
+            .at(span)
+            .hint("add WITH ('connector' = …) before AS; to keep the rows in the job, write CREATE MATERIALIZED VIEW"));
         }
         self.catalog.reserve(&create.name, create.span)?;
-        self.sinks_of_own_columns.insert(name, (create.options.clone(), key, create.span));
+        self.sinks_of_own_columns
+            .insert(name, QuerySink { options: create.options.clone(), key, partitioned_by, span: create.span });
         self.outputs.push(output);
         Ok(())
     }

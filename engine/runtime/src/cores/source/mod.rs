@@ -27,7 +27,7 @@ use crate::cores::env::Env;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::inbox::LaneMark;
 use crate::graph::{NodeSpec, SourceSpec};
-use crate::ids::Epoch;
+use crate::ids::{Epoch, SplitId};
 use crate::job::control::Control;
 use crate::operators::chain::{ChainCx, FusedChain, classify_without_values, refused};
 use crate::operators::{EpochMark, Output, PORT_MAIN, RowAccounts, Watermark};
@@ -359,14 +359,21 @@ impl SourceStage {
             return None;
         }
         let silent = self.splits.silent(SILENT_US)?;
-        let name = silent.split.map(|split| {
-            let name = match &self.input {
-                Input::Core(reader) => reader.split_name(split),
-                Input::Io(io) => io.shared.split_name(split),
-            };
-            name.unwrap_or_else(|| format!("split {split}"))
-        });
+        let name = silent.split.map(|split| self.split_name(split).unwrap_or_else(|| format!("split {split}")));
         Some((name, silent.for_us))
+    }
+
+    /// The split that holds the watermark back.
+    pub fn slowest_split(&self) -> Option<SplitId> {
+        self.watermark_spec.as_ref().and_then(|_| self.splits.silent(0)?.split)
+    }
+
+    /// A reader on its own thread answers only a later call for the same split.
+    pub fn split_name(&self, split: SplitId) -> Option<String> {
+        match &self.input {
+            Input::Core(reader) => reader.split_name(split),
+            Input::Io(io) => io.shared.split_name(split),
+        }
     }
 
     /// Stops the source; rows that the reader has passed on are still processed.

@@ -150,7 +150,7 @@ None => "relative paths start at the job's working directory; files whose names 
 
     fn folder(&self, folder: &Path, depth: usize, found: &mut Found<'_>) -> Result<()> {
         for (path, name) in self.entries(folder, depth, found)? {
-            if is_hidden(&name) {
+            if is_hidden(&name, || path.is_dir()) {
                 continue;
             }
             let Some(metadata) = self.metadata(&path)? else { continue };
@@ -174,14 +174,14 @@ None => "relative paths start at the job's working directory; files whose names 
                 return self.folder(folder, depth, found);
             }
             for (path, name) in self.entries(folder, depth, found)? {
-                if !is_hidden(&name) && self.metadata(&path)?.is_some_and(|m| m.is_dir()) {
+                if !is_hidden(&name, || true) && self.metadata(&path)?.is_some_and(|m| m.is_dir()) {
                     self.glob(&path, parts, depth + 1, found)?;
                 }
             }
             return Ok(());
         };
         for (path, name) in self.entries(folder, depth, found)? {
-            if !matches_name(part, &name) {
+            if !matches_name(part, &name, || path.is_dir()) {
                 continue;
             }
             let Some(metadata) = self.metadata(&path)? else { continue };
@@ -286,13 +286,14 @@ pub fn strip_scheme(text: &str) -> std::result::Result<&str, String> {
     }
 }
 
-fn is_hidden(name: &str) -> bool {
-    name.starts_with(['.', '_'])
+/// A partition's folder, such as `_day=1`, is never hidden.
+fn is_hidden(name: &str, is_folder: impl Fn() -> bool) -> bool {
+    name.starts_with('.') || name.starts_with('_') && !(name.contains('=') && is_folder())
 }
 
 /// A hidden name matches only a part that starts like it.
-fn matches_name(part: &Regex, name: &str) -> bool {
-    part.is_match(name) && (!is_hidden(name) || part.as_str().starts_with(r"^\.") || part.as_str().starts_with("^_"))
+fn matches_name(part: &Regex, name: &str, is_folder: impl Fn() -> bool) -> bool {
+    part.is_match(name) && (!is_hidden(name, is_folder) || part.as_str().starts_with(r"^\.") || part.as_str().starts_with("^_"))
 }
 
 /// The folder before the first wildcard, and the patterns after it.
@@ -354,7 +355,7 @@ fn glob_regex(part: &str) -> std::result::Result<Regex, String> {
         }
     }
     if in_braces {
-        return Err(format!("has an unclosed '{{' in '{part}'"));
+        return Err(format!("has an unclosed '{{' in '{part}'; alternatives cannot contain '/'"));
     }
     out.push('$');
     Regex::new(&out).map_err(|e| format!("is not a valid glob: {e}"))

@@ -64,11 +64,16 @@ impl Pattern {
     pub(super) fn matches(&self, parts: &[Option<Regex>], names: &[&str]) -> bool {
         match (parts, names) {
             (_, []) => parts.is_empty(),
-            ([] | [None], _) => (self.is_recursive || names.len() == 1) && !names.iter().copied().any(is_hidden),
-            ([None, rest @ ..], [name, below @ ..]) => {
-                self.matches(rest, names) || !is_hidden(name) && self.matches(parts, below)
+            ([] | [None], _) => {
+                (self.is_recursive || names.len() == 1)
+                    && !(1..).zip(names).any(|(nth, name)| is_hidden(name, || nth < names.len()))
             }
-            ([Some(part), rest @ ..], [name, below @ ..]) => matches_name(part, name) && self.matches(rest, below),
+            ([None, rest @ ..], [name, below @ ..]) => {
+                self.matches(rest, names) || !is_hidden(name, || true) && self.matches(parts, below)
+            }
+            ([Some(part), rest @ ..], [name, below @ ..]) => {
+                matches_name(part, name, || !below.is_empty()) && self.matches(rest, below)
+            }
         }
     }
 

@@ -340,7 +340,7 @@ impl Writer {
         let mut folder = shared.destination.root().to_owned();
         for (name, value) in shared.partition_names.iter().zip(values) {
             let value = value.as_deref().filter(|v| !v.is_empty()).map_or_else(|| shared.default_name.clone(), partition::escape);
-            folder.push(format!("{}={value}", partition::escape(name)));
+            folder.push(format!("{}={value}", partition::escape_column(name)));
         }
         self.writes += 1;
         if !self.open.contains_key(&folder) {

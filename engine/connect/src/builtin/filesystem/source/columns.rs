@@ -132,6 +132,6 @@ impl Shared {
 fn in_path<'a>(file: &'a FileInfo, name: &str) -> Option<&'a str> {
     file.path.parent()?.iter().find_map(|part| {
         let (key, value) = part.to_str()?.split_once('=')?;
-        key.eq_ignore_ascii_case(name).then_some(value)
+        (key.eq_ignore_ascii_case(name) || partition::unescape(key).eq_ignore_ascii_case(name)).then_some(value)
     })
 }
