@@ -1,4 +1,4 @@
-//! Scripts as they are written for Flink: settings, `LIKE` and `AS SELECT`.
+//! Scripts as they are written for Flink: settings, `LIKE`, `AS SELECT` and percentiles.
 
 use std::fs;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tiderace_engine::error::Code;
 use tiderace_engine::plan::{AggregatePhases, JobPlan, Planner};
 
-use crate::commands::{assert_refused, command, query};
+use crate::commands::{assert_refused, command, query, stdout};
 use crate::savepoints::Site;
 
 const BASE: &str = "CREATE TABLE base (id BIGINT, twice AS id * 2, file STRING METADATA FROM 'file.path', ts TIMESTAMP(3),
@@ -46,6 +46,15 @@ fn a_script_runs_with_its_settings_and_derived_tables() {
     fs::write(site.path("both.sql"), format!("{copy} INSERT INTO copy VALUES (1, 'a', 1, 'b'); SELECT * FROM copy")).unwrap();
     assert!(site.start("check both.sql").succeeds().contains("TR-1528"));
     assert_refused(&command(&site, &["query", &format!("{copy} CREATE INDEX ON copy (twice)")]), "only supported in jobs");
+}
+
+#[test]
+fn approximate_percentiles_round_their_values_only_in_jobs() {
+    let site = Site::new();
+    let sql = "SELECT approx_median(n) AS m FROM (SELECT sum(n) AS n FROM (VALUES (1, 1), (2, 1000), (2, 234), (3, 9999)) AS v (k, n) GROUP BY k)";
+    fs::write(site.path("job.sql"), format!("CREATE MATERIALIZED VIEW v AS {sql}")).unwrap();
+    assert_eq!(stdout(&site, &["run", "job.sql", "--query", "SELECT m FROM v", "--format", "csv"]), "m\n1230.0\n");
+    assert_eq!(query(&site, sql), "m\n1234.0\n");
 }
 
 #[test]

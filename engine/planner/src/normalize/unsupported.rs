@@ -150,7 +150,7 @@ fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
         TableFactor::Unpivot { .. } => {
             refuse("UNPIVOT is not supported", "write SELECT 'a' AS k, a AS v FROM t UNION ALL SELECT 'b', b FROM t");
         }
-        TableFactor::MatchRecognize { .. } => refuse("MATCH_RECOGNIZE is not supported", "jobs cannot run recursive queries"),
+        TableFactor::MatchRecognize { .. } => refuse("MATCH_RECOGNIZE is not supported", "use LAG for simple patterns"),
         TableFactor::JsonTable { .. } | TableFactor::OpenJsonTable { .. } | TableFactor::XmlTable { .. } => {
             refuse("JSON_TABLE, OPENJSON and XMLTABLE are not supported", "use JSON_VALUE and JSON_QUERY on the column");
         }
@@ -188,14 +188,14 @@ pub(crate) fn check_expr(expr: &Expr, errors: &mut Vec<Diagnostic>) {
         Expr::Prior(_) => ("PRIOR is not supported", "hierarchical queries (CONNECT BY) are not supported"),
         Expr::MatchAgainst { .. } => ("MATCH … AGAINST is not supported", "use LIKE, or regexp_like(text, pattern)"),
         Expr::MemberOf(_) => ("MEMBER OF is not supported", "write value = ANY(list), or array_has(list, value)"),
-        Expr::IsNormalized { .. } => ("IS NORMALIZED is not supported", "jobs cannot run recursive queries"),
+        Expr::IsNormalized { .. } => ("IS NORMALIZED is not supported", "write a user function"),
         Expr::Convert { .. } => ("CONVERT is not supported", "write CAST(value AS type)"),
         Expr::InUnnest { .. } => ("IN UNNEST is not supported", "write array_has(list, value)"),
         Expr::RLike { .. } => ("RLIKE and REGEXP are not supported", "write regexp_like(text, pattern), or text ~ pattern"),
         Expr::Prefixed { .. } => {
             ("character set prefixes on strings are not supported", "remove the prefix; strings are always UTF-8")
         }
-        Expr::Lambda(_) => ("lambda functions (x -> …) are not supported", "jobs cannot run recursive queries"),
+        Expr::Lambda(_) => ("lambda functions (x -> …) are not supported", "use UNNEST, or an array function"),
         Expr::Cast { format: Some(_), .. } => {
             ("CAST … FORMAT is not supported", "use to_timestamp, to_date or to_char with a pattern")
         }

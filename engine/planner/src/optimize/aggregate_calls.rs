@@ -42,7 +42,8 @@ fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>, schema: &D
     match (function.name(), args.as_slice()) {
         // DataFusion's `min` doesn't take every nested type.
         ("any_value", [value]) if !(is_batch && value.get_type(schema)?.is_nested()) => *function = min_udaf(),
-        ("approx_median", [value]) | ("approx_percentile_cont", [value, _]) => {
+        // Batch queries keep their t-digest, which cannot retract.
+        ("approx_median", [value]) | ("approx_percentile_cont", [value, _]) if !is_batch => {
             *args = vec![Operand::Rounded.call(vec![value.clone()]), args.get(1).cloned().unwrap_or_else(|| lit(0.5))];
             *function = Arc::new(percentile_cont());
         }

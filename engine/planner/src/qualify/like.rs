@@ -1,7 +1,5 @@
 //! Expands `CREATE TABLE … LIKE`, by Flink's rules.
 
-use std::sync::Arc;
-
 use sqlparser::ast::ObjectName;
 
 use crate::error::{Code, Diagnostic, Result};
@@ -13,7 +11,7 @@ use crate::parse::table::COLUMNS_MAX;
 /// The tables declared so far, without the options of their catalogs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Declarations {
-    tables: Vec<(String, Arc<CreateTable>)>,
+    tables: Vec<(String, CreateTable)>,
     copied: Vec<String>,
 }
 
@@ -21,7 +19,7 @@ impl Declarations {
     pub(super) fn add(&mut self, create: CreateTable) {
         if !create.if_not_exists || self.find(&create.name).is_none() {
             self.remove(&create.name);
-            self.tables.push((names::last(&create.name), Arc::new(create)));
+            self.tables.push((names::last(&create.name), create));
         }
     }
 

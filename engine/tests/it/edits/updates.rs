@@ -125,7 +125,7 @@ fn statistics(model: &Model) -> Vec<String> {
 #[test]
 fn statistics_equal_plain_loops_and_batch_queries() {
     let compared = [
-        "SELECT k, percentile(v, ARRAY[0, 0.37, 1], id % 4), approx_percentile(v * 1.2345, 0.9), any_value(v), corr(v, id / 7e0),
+        "SELECT k, percentile(v, ARRAY[0, 0.37, 1], id % 4), percentile(v * 1.25e0, 0.9), any_value(v), corr(v, id / 7e0),
            mode(concat('a text beyond twelve bytes ', v)), sum(v * INTERVAL '1' DAY), avg(ts - TIMESTAMP '2026-01-01 00:00:00'),
            bit_xor(DISTINCT v), JSON_ARRAYAGG(v), JSON_OBJECTAGG(CAST(id AS STRING) VALUE ts) FROM # GROUP BY k",
         "SELECT id, percentile(v, 0.4) OVER w, covar_samp(v, id) OVER w FROM # WINDOW w AS (PARTITION BY k ORDER BY id ROWS 4 PRECEDING)",
