@@ -373,6 +373,106 @@ spec:
                 - message: annotations apply only to the ServiceAccount that the operator
                     creates; if name is set, annotate that ServiceAccount directly
                   rule: '!has(self.name) || !has(self.annotations)'
+              serving:
+                description: Opens ports for SQL clients, webhook tables and the console.
+                  Cluster only; `tiderace run` has `--listen`.
+                nullable: true
+                properties:
+                  allowFrom:
+                    description: Who can reach the ports, as in `from` of a NetworkPolicy.
+                      Defaults to all pods of the job's namespace.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 32
+                    type: array
+                  memory:
+                    description: |-
+                      Memory of worker 0 for served views and queries, taken from its state's budget. Defaults to a quarter of that budget. A
+                      change restarts the workers.
+                    maxLength: 24
+                    minimum: 1
+                    nullable: true
+                    pattern: ^[0-9]{1,15}([.][0-9]{1,3})?(k|Ki|M|Mi|G|Gi|T|Ti)?$
+                    x-kubernetes-int-or-string: true
+                  roles:
+                    description: The logins. Changes take effect without a restart.
+                    items:
+                      description: A login and its permissions.
+                      properties:
+                        insert:
+                          description: The webhook tables that it may send rows to;
+                            `*` stands for all.
+                          items:
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          maxItems: 64
+                          type: array
+                        monitor:
+                          description: Whether it may open the console, and see the
+                            job's plan, progress and errors. Defaults to false.
+                          type: boolean
+                        name:
+                          description: The user name.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a role's name must consist of a-z, 0-9, '_' and
+                              '-', and begin with a letter or '_'
+                            rule: self.matches('^[a-z_][a-z0-9_-]*$')
+                        passwordSecretRef:
+                          description: The key of a Secret in the job's namespace
+                            that holds the password.
+                          properties:
+                            key:
+                              description: The key to select.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            name:
+                              description: Name of the Secret.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          required:
+                          - key
+                          - name
+                          type: object
+                        select:
+                          description: The materialized views that it may read; `*`
+                            stands for all.
+                          items:
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          maxItems: 64
+                          type: array
+                      required:
+                      - name
+                      - passwordSecretRef
+                      type: object
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                  tls:
+                    description: The server's certificate. By default the operator
+                      issues one.
+                    nullable: true
+                    properties:
+                      secretName:
+                        description: Name of a Secret with the keys `tls.crt` and
+                          `tls.key`.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - secretName
+                    type: object
+                type: object
               snapshots:
                 description: 'Snapshots that the operator takes: on a schedule, before
                   upgrades and on deletion. Cluster only.'
@@ -1244,6 +1344,35 @@ spec:
                 description: Label selector of the worker pods.
                 nullable: true
                 type: string
+              serving:
+                description: Where clients connect, if `spec.serving` is set.
+                nullable: true
+                properties:
+                  caConfigMap:
+                    description: The ConfigMap whose key `ca.crt` verifies the server,
+                      if the operator issues its certificate.
+                    nullable: true
+                    type: string
+                  host:
+                    description: DNS name of the Service.
+                    type: string
+                  httpsPort:
+                    description: Port of the webhook tables and the console.
+                    format: int64
+                    maximum: 65535
+                    minimum: 0
+                    type: integer
+                  sqlPort:
+                    description: Port of the PostgreSQL protocol.
+                    format: int64
+                    maximum: 65535
+                    minimum: 0
+                    type: integer
+                required:
+                - host
+                - httpsPort
+                - sqlPort
+                type: object
               stableImage:
                 description: The image of stableRevision.
                 nullable: true
@@ -1989,6 +2118,7 @@ rules:
   - watch
   - create
   - patch
+  - delete
 - apiGroups:
   - ""
   resources:

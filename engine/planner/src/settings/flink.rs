@@ -67,7 +67,7 @@ const RULES: &[(&str, Rule)] = &[
     ("table.exec.rank.*", PLANNER),
     ("table.exec.async-lookup.*", NoEffect("lookups are batched, and the lookup table's options tune them")),
     ("restart-strategy*", NoEffect("on Kubernetes a failed job restarts from its last checkpoint")),
-    ("sql-client.*", NoEffect("options of `tiderace run`, such as --format, set how results are shown")),
+    ("sql-client.*", NoEffect("there is no SQL client; `tiderace run` prints results to stdout")),
     ("metrics.*", NoEffect("each worker pod serves Prometheus metrics at /metrics")),
     ("pipeline.jars", JAVA),
     ("pipeline.classpaths", JAVA),

@@ -582,6 +582,7 @@ mod tests {
             "false",
             "1",
             "false",
+            "flink",
             "/tmp/state",
             "false",
             "/tmp/checkpoints",
