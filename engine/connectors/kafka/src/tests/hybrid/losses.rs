@@ -54,7 +54,8 @@ fn an_incomplete_history_or_that_of_another_topic_is_refused() {
     assert_eq!(count(&archive, &[BY_OFFSETS, ignore]).unwrap(), ["88"]);
     assert_fails(count(&archive, &[&by_time(60)]), "the history lacks at least");
     assert_eq!(count(&archive, &[&by_time(31)]).unwrap(), ["90"]);
-    assert_fails(count(&archive, &[&by_time(32)]), "the history is incomplete");
+    // Row 31 is both after the history's last row and missing from its counts, and either check may come first.
+    assert_fails(count(&archive, &[&by_time(32)]), "choose a time up to which the history is complete");
     assert_eq!(count(&archive, &[&by_time(61), ignore]).unwrap(), ["87"]);
     assert_fails(count(&archive, &["'switch.offset-columns' = 'off,part'", ignore]), "has only 3 partitions");
     archive.store([28, 37]);
