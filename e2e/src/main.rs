@@ -138,7 +138,12 @@ async fn run(command: Command) -> Result<ExitCode> {
 async fn up(nodes: usize) -> Result<Cluster> {
     let cluster = Cluster::up(nodes).await?;
     install::load_images(&cluster).await?;
-    install::charts(&cluster, install::TAG, &install::usual_values()).await?;
+    if let Err(error) = install::charts(&cluster, install::TAG, &install::usual_values()).await {
+        // Helm reports only that pods aren't ready. The events give the cause, such as a full disk.
+        let warnings = cluster.kubectl(&["get", "events", "--all-namespaces", "--field-selector=type=Warning"]).await;
+        eprintln!("{}", warnings.unwrap_or_default());
+        return Err(error);
+    }
     Ok(cluster)
 }
 
