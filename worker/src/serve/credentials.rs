@@ -86,5 +86,5 @@ fn server_config(folder: &Path, [certificate, key]: &[Vec<u8>; 2]) -> Result<Arc
 
 fn unusable(folder: &Path, reason: &str) -> Diagnostic {
     Diagnostic::new(Code::Certificates, format!("cannot load the certificate for clients in {}: {reason}", folder.display()))
-        .hint("the directory must contain tls.crt and an unencrypted tls.key, both in PEM format")
+        .hint("the directory must contain tls.crt and an unencrypted tls.key (RSA, P-256, P-384 or Ed25519), both in PEM format")
 }

@@ -68,13 +68,16 @@ impl Listen {
         let ([sql_port, http_port], login) = (self.ports, format!("{ROLE}:{}@127.0.0.1", encoded(&self.password)));
         let (sql, http) = (format!("postgresql://{login}:{sql_port}/{}", encoded(job)), format!("http://127.0.0.1:{http_port}"));
         let console = tiderace_console::address(&http, ROLE, &self.password);
-        let tables: Vec<_> =
-            ingest::tables(plan).iter().map(|name| format!("http://{login}:{http_port}/v1/tables/{}", encoded(name))).collect();
+        let (mut tables, mut commands) = (Vec::new(), String::new());
+        for name in ingest::tables(plan) {
+            let signature_header = tiderace_webhook::signature_header(ingest::sources(plan), &name);
+            let host = if signature_header.is_some() { "127.0.0.1" } else { &login };
+            let url = format!("http://{host}:{http_port}/v1/tables/{}", encoded(&name));
+            commands.extend(["send     ", &send_command(&url, signature_header), "\n"]);
+            tables.push(url);
+        }
         match format {
-            LogFormat::Text => {
-                let commands: String = tables.iter().map(|url| format!("send     curl {url} --data-binary @-\n")).collect();
-                format!("query    psql {sql}\n{commands}console  {console}\n")
-            }
+            LogFormat::Text => format!("query    psql {sql}\n{commands}console  {console}\n"),
             LogFormat::Json => {
                 let line = json!({
                     "level": "info", "event": "listening", "sql": sql, "http": http, "console": console, "tables": tables,
@@ -84,6 +87,13 @@ impl Listen {
             }
         }
     }
+}
+
+/// A signed body is read twice, so it comes from a file. The secret is never printed.
+fn send_command(url: &str, signature_header: Option<&str>) -> String {
+    let Some(header) = signature_header else { return format!("curl {url} --data-binary @-") };
+    let signature = r#"$(openssl dgst -sha256 -hmac "$SECRET" -binary "$FILE" | base64)"#;
+    format!(r#"curl {url} --data-binary "@$FILE" -H "{header}: {signature}""#)
 }
 
 fn bind(port: &mut u16, flag: &str) -> Result<TcpListener> {

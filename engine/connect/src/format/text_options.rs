@@ -1,12 +1,15 @@
 //! Source-only options of text formats; [`Format`] has those shared with sinks.
 
-use arrow::datatypes::{DataType, FieldRef, SchemaRef};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 
 use super::csv::{CsvDecoder, CsvReading};
 use super::debezium::{PLACEHOLDER, Placeholder};
 use super::encoding::Charset;
+use super::json::{JsonDecoder, JsonLines};
 use super::recode::Recoded;
-use super::{Decoder, Format, FormatKind};
+use super::{Decoder, Format, FormatKind, record_field};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Result};
 
@@ -64,6 +67,28 @@ impl TextOptions {
             }
             _ => format.decoder_of_utf8(schema, declared, metadata, &self.placeholder)?,
         };
+        self.recoded(inner, format, declared)
+    }
+
+    /// A decoder of request bodies to all the columns of a table. A sender can correct its request, so what a file's decoder would
+    /// guess at is rejected: lines above a CSV header, a header that may be a row, and JSON objects that match no column.
+    ///
+    /// `csv` and `json` append the column `record`, with the text of each row.
+    #[doc(hidden)]
+    pub fn request_decoder(&self, format: &Format, columns: &SchemaRef, record: Option<&FieldRef>) -> Result<Box<dyn Decoder>> {
+        let schema = Arc::new(Schema::new(Vec::from_iter(columns.fields().iter().cloned().chain(record.map(record_field)))));
+        let max = format.record_bytes_max;
+        let inner: Box<dyn Decoder> = match &format.kind {
+            FormatKind::Csv(options) => {
+                Box::new(CsvDecoder::new(&schema, columns, options.clone(), max)?.reading(self.csv).for_requests())
+            }
+            FormatKind::Json(options) => Box::new(JsonDecoder::new(JsonLines::for_requests(&schema, columns, *options)?, max)),
+            _ => return self.decoder(format, columns, columns),
+        };
+        self.recoded(inner, format, columns)
+    }
+
+    fn recoded(&self, inner: Box<dyn Decoder>, format: &Format, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
         let is_bytes =
             |data_type: &DataType| matches!(data_type, DataType::Binary | DataType::BinaryView | DataType::LargeBinary);
         let takes_bytes = format.kind == FormatKind::Raw && declared.fields().iter().any(|field| is_bytes(field.data_type()));

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::filesystem::FILE_RECORD;
 use tiderace_connect::connect::{Rejected, ScanHints, TableSpec, row_times};
 use tiderace_connect::format::{Decoded, Format, FormatKind, TextOptions};
 
@@ -20,6 +21,7 @@ enum Column {
     /// An index into the decoded columns.
     Body(usize),
     Metadata(Metadata),
+    Null,
 }
 
 #[derive(Clone, Debug)]
@@ -30,7 +32,8 @@ pub(crate) struct BodyFormat {
     columns: Vec<Column>,
     /// All physical columns, so that what a table accepts doesn't depend on its queries.
     decoded: SchemaRef,
-    declared: SchemaRef,
+    /// The hidden column with each row's text, for dead letters. It is decoded after the physical ones.
+    record: Option<FieldRef>,
     format: Format,
     text: TextOptions,
     origin: String,
@@ -43,6 +46,8 @@ impl BodyFormat {
             return Err(table.options.invalid("format", "must be json, csv or raw for a webhook table"));
         }
         let column = |(index, field): (usize, &FieldRef)| match table.metadata.iter().find(|(at, _)| *at == index) {
+            Some((_, key)) if key == FILE_RECORD && format.kind == FormatKind::Raw => Ok(Column::Null),
+            Some((_, key)) if key == FILE_RECORD => Ok(Column::Body(table.physical.fields().len())),
             Some((_, key)) => Metadata::plan(key, field).map(Column::Metadata),
             None => table.physical.index_of(field.name()).map(Column::Body).map_err(Diagnostic::internal),
         };
@@ -51,13 +56,14 @@ impl BodyFormat {
             |field: &FieldRef| table.schema.fields().find(field.name()).map_or(field, |(_, planned)| planned).clone();
         let decoded = Arc::new(Schema::new(Vec::from_iter(table.physical.fields().iter().map(as_planned))));
         let text = TextOptions::read(table.options, &format)?;
-        text.decoder(&format, &decoded, &table.physical)?;
+        let record = table.metadata.iter().find(|(_, key)| key == FILE_RECORD).map(|(at, _)| table.schema.fields()[*at].clone());
+        text.request_decoder(&format, &decoded, record.as_ref())?;
         Ok(Self {
             schema: table.schema.clone(),
             hints: ScanHints::default(),
             columns: table.schema.fields().iter().enumerate().map(column).collect::<Result<_>>()?,
             decoded,
-            declared: table.physical.clone(),
+            record,
             format,
             text,
             origin: format!("POST /v1/tables/{}", table.name),
@@ -66,7 +72,7 @@ impl BodyFormat {
 
     /// What must stay the same for stored bodies to keep their meaning. It is stored, too.
     pub fn layout(&self) -> String {
-        let names = Vec::from_iter(self.declared.fields().iter().map(|field| field.name().as_str()));
+        let names = Vec::from_iter(self.decoded.fields().iter().map(|field| field.name().as_str()));
         match self.format.kind {
             FormatKind::Csv(_) => format!("csv ({})", names.join(", ")),
             FormatKind::Raw => "raw".to_owned(),
@@ -80,7 +86,7 @@ impl BodyFormat {
 
     /// Fails with TR-6003 if the body has more than `records_max` rows and bad records.
     pub fn decode(&self, body: &[u8], records_max: usize) -> Result<Decoded> {
-        let mut decoder = self.text.decoder(&self.format, &self.decoded, &self.declared)?;
+        let mut decoder = self.text.request_decoder(&self.format, &self.decoded, self.record.as_ref())?;
         decoder.begin(&self.origin);
         for block in body.chunks(BLOCK_BYTES) {
             decoder.push(block);
@@ -92,12 +98,20 @@ impl BodyFormat {
         Ok(decoded)
     }
 
+    /// Whether `body` is a single line without an end that is skipped as a header, as after `curl -d @file`.
+    pub fn lacks_line_ends(&self, body: &[u8], decoded: &Decoded) -> bool {
+        let FormatKind::Csv(csv) = &self.format.kind else { return false };
+        let is_skipped = decoded.rows.num_rows() == 0 && (csv.header || decoded.rejected.is_empty());
+        is_skipped && !body.trim_ascii().is_empty() && !body.iter().any(|byte| matches!(byte, b'\n' | b'\r'))
+    }
+
     /// The columns that the job reads, from the decoded ones.
     pub fn project(&self, decoded: &RecordBatch, time_us: i64, headers: &Headers) -> Result<RecordBatch> {
         let count = decoded.num_rows();
         let columns = self.columns.iter().zip(self.schema.fields()).map(|(column, field)| match column {
             Column::Body(index) => Ok(decoded.column(*index).clone()),
             Column::Metadata(metadata) => metadata.column(field, count, time_us, headers),
+            Column::Null => Ok(new_null_array(field.data_type(), count)),
         });
         let columns = columns.collect::<Result<_, _>>().map_err(Diagnostic::internal)?;
         let options = RecordBatchOptions::new().with_row_count(Some(count));

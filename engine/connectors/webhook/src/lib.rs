@@ -24,7 +24,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors};
 
-pub use webhooks::{FOLDER, Webhooks, check, check_unused, tables};
+pub use webhooks::{FOLDER, Webhooks, check, check_unused, signature_header, tables};
 
 const SPEC: ConnectorSpec = ConnectorSpec {
     name: "webhook",

@@ -85,7 +85,7 @@ impl WebhookSource {
             self.table.name
         );
         Diagnostic::new(Code::CheckpointUnsupported, message)
-            .hint("add --checkpoint-dir FOLDER, or set spec.storage on Kubernetes")
+            .hint("add --checkpoint-dir FOLDER or set 'checkpoint.directory'; on Kubernetes, set spec.storage")
     }
 
     fn open_store(&self, run: &JobRun, log: &LogSettings, memory_bytes: usize) -> Result<Store> {

@@ -61,6 +61,12 @@ pub fn tables<'a>(sources: impl IntoIterator<Item = &'a SourceRef>) -> Vec<Strin
     webhook_sources(sources).map(|source| source.table.name.clone()).collect()
 }
 
+/// The header with the signature, if requests to `table` need one instead of a login.
+pub fn signature_header<'a>(sources: impl IntoIterator<Item = &'a SourceRef>, table: &str) -> Option<&'a str> {
+    let source = webhook_sources(sources).find(|source| source.table.name == table)?;
+    source.table.settings.signature.as_ref().map(|signature| signature.header.as_str())
+}
+
 /// Fails if a webhook table among `sources` would lack a port, or a folder for its log. Does no I/O.
 pub fn check<'a>(sources: impl IntoIterator<Item = &'a SourceRef>, is_listening: bool, has_folder: bool) -> Result<()> {
     webhook_sources(sources).try_for_each(|source| source.check(is_listening, has_folder))

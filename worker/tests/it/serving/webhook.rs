@@ -309,6 +309,8 @@ fn anonymous(job: &Served, table: &str) -> RequestBuilder {
 }
 
 fn check_signatures(job: &Served) {
+    let printed = job.event("listening").unwrap();
+    assert!(printed["tables"].as_array().unwrap().contains(&json!(format!("{}/v1/tables/hook", job.http))), "{printed}");
     // Test case 2 of RFC 4231.
     let (body, hex) = ("what do ya want for nothing?", "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");
     let signed = |request: RequestBuilder, id: u64, mac: &str| {
@@ -341,6 +343,61 @@ fn requests_are_accepted_or_refused_as_a_whole_and_replayed_alike() {
     let job = Served::start(folder.path(), &TABLES.replacen(NEVER, "200 ms", 1), &[CHECKPOINTS]);
     assert_eq!(arrivals(&job), before);
     until("a checkpoint to make room", || holds(job.post("small", "l").0 == 200, job.log()));
+}
+
+#[test]
+fn no_record_is_dropped_or_read_as_nulls_unnoticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = "
+        CREATE TABLE j (a INT, b STRING, r ROW<x INT>) WITH ('connector' = 'webhook', 'format' = 'json');
+        CREATE TABLE c (a INT, b STRING) WITH ('connector' = 'webhook', 'format' = 'csv', 'csv.header' = 'true', 'csv.allow-comments' = 'true');
+        CREATE TABLE s (a INT, b STRING) WITH ('connector' = 'webhook', 'format' = 'csv', 'csv.ignore-first-line' = 'true', 'on_error' = 'skip');
+        CREATE MATERIALIZED VIEW v AS SELECT a FROM j UNION ALL SELECT a FROM c UNION ALL SELECT a FROM s;";
+    let job = Served::start(folder.path(), sql, &[CHECKPOINTS]);
+    for (table, body, expected) in [
+        ("j", r#"[{"insert":{"a":9}},{"insert":{"a":9}}]"#, "400 TR-3103 line 1"),
+        ("j", "{\"x\":9,\"a\":9}\n{\"x\":9}", "400 TR-3103 line 2"),
+        ("j", "{\"a\":9}\n[{\"a\":9},{}]", "400 TR-3103 line 2"),
+        ("j", "{\"a\":9}\n{\"A\":9,\"a\":9}{\"a\":9}", "400 TR-3100 line 2"),
+        ("c", "9,p\na,b\n9,q", "400 TR-3103 line 1"),
+        ("c", "9,b\n9,q", "400 TR-3103 line 1"),
+        ("c", "a,b9,x9,y", "400 TR-3100"),
+        ("c", "a,b,other9,x,y", "400 TR-3100"),
+        ("s", "a,b9,x9,y", "400 TR-3100"),
+    ] {
+        assert_eq!(refusal(to(&job, table).body(body)), expected, "{body}");
+    }
+    for (table, body, rows) in [
+        ("j", r#"[{"A":1,"x":0},{"b":null},{"r":{}}]"#, 3),
+        ("c", "\r\n# note\r\nother,B,a\r\nx,y,2", 1),
+        ("c", "a\n4", 1),
+        ("c", "a,b\n8,x\n,\n", 2),
+        ("c", "a,b\n", 0),
+        ("c", "", 0),
+    ] {
+        assert_eq!(answer(to(&job, table).body(body)), (200, json!({"rows": rows})), "{body}");
+    }
+    job.await_rows("SELECT count(*), sum(a) FROM v", &["7|15"]);
+}
+
+#[test]
+fn following_the_hint_for_a_row_that_fails_a_query_loses_no_row() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = "CREATE TABLE t (a INT, unread STRING) WITH ('connector' = 'webhook', 'format' = 'csv');
+               CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n, sum(100 / a) AS total FROM t;";
+    let mut job = Served::start(folder.path(), sql, &[CHECKPOINTS]);
+    assert_eq!(answer(to(&job, "t").body("1")).0, 200);
+    let _may_fail_before_answering = send(to(&job, "t").body("4,x\n0,y\n5,z"));
+    until("the job to fail", || job.child.try_wait().unwrap().ok_or_else(|| job.log()));
+    assert!(job.log().contains("TR-2002") && job.log().contains("'on_error' = 'dead_letter("), "{}", job.log());
+
+    let sql = format!(
+        "SET 'on_error' = 'dead_letter(bad)'; CREATE TABLE bad (code STRING, `raw` STRING) WITH ('connector' = 'print'); {sql}"
+    );
+    let mut job = Served::start(folder.path(), &sql, &[CHECKPOINTS]);
+    job.await_rows("SELECT * FROM v", &["3|145"]);
+    job.stop();
+    assert_eq!(std::fs::read_to_string(folder.path().join("stdout")).unwrap(), "+I[TR-2002, 0,y]\n");
 }
 
 #[test]

@@ -113,6 +113,27 @@ pub struct Start {
     pub columns: Result<Vec<Option<usize>>, Flaw>,
 }
 
+impl Start {
+    /// Refuses a header that may cost a row, with all lines from `from`, the offset and the line where the search began.
+    pub fn strict(self, names: &HeaderNames, buffer: &[u8], from: (usize, u64), allows_comments: bool) -> Self {
+        let is_ignored = |line: &[u8]| line.trim_ascii().is_empty() || (allows_comments && line.starts_with(b"#"));
+        let is_first = buffer[from.0..self.header_at].split(|byte| *byte == b'\n').all(is_ignored);
+        let is_certain = match &self.columns {
+            // A row with a value that equals a column's name has neither all columns nor only columns.
+            Ok(columns) => [names.names.len(), columns.len()].contains(&columns.iter().flatten().count()),
+            Err(flaw) => flaw.code != Code::MissingField,
+        };
+        if is_first && is_certain {
+            return self;
+        }
+        let message = format!(
+            "the first line must be a header with all of the table's columns ({}), or with some and no other names",
+            names.names.join(", ")
+        );
+        Self { header_at: from.0, at: from.0, line: from.1, columns: Err(Flaw { code: Code::MissingField, message }), ..self }
+    }
+}
+
 /// A line that may be the header.
 struct Candidate {
     named: usize,

@@ -74,7 +74,7 @@ pub struct CsvDecoder {
     scratch: String,
     origin: String,
     line: u64,
-    /// Whether its input is files, not single records, so that messages may give advice on files.
+    /// Whether its input is files. Only those may have titles above and empty rows below, and get advice in messages.
     is_file: bool,
     /// Whether the start of the current file's records was found.
     has_begun: bool,
@@ -142,6 +142,12 @@ impl CsvDecoder {
         Self { reading, ..self }
     }
 
+    /// See [`super::TextOptions::request_decoder`].
+    #[must_use]
+    pub fn for_requests(self) -> Self {
+        Self { is_file: false, ..self }
+    }
+
     /// Finds where the records of a file begin and which column each cell fills. `None`: more bytes are needed to decide.
     fn find_records(&mut self, buffer: &[u8], is_last: bool) -> Option<usize> {
         if buffer.len() < 16 && !is_last {
@@ -153,10 +159,14 @@ impl CsvDecoder {
         }
         let mut columns: Vec<Option<usize>> = (0..self.needed.len()).map(Some).collect();
         if self.options.header {
-            let start = header::find(&self.names, marks, buffer, at, line, is_last, self.record_bytes_max)?;
+            let mut start = header::find(&self.names, marks, buffer, at, line, is_last, self.record_bytes_max)?;
+            if !self.is_file {
+                start = start.strict(&self.names, buffer, (at, line), self.reading.allows_comments);
+            }
             (marks, at, line, self.is_spaced) = (start.marks, start.at, start.line, start.is_spaced);
             self.header_line = header::bare_line(&buffer[start.header_at..start.at]).to_vec();
             match start.columns {
+                Ok(named) if !self.is_file => columns = named,
                 Ok(named) => {
                     self.warn_of_missing_columns(&named);
                     columns = named;
@@ -246,7 +256,7 @@ impl CsvDecoder {
                     if record.len() > self.record_bytes_max {
                         at = self.reject_line(&buffer, at, first_line().unwrap_or(buffer.len()));
                         continue;
-                    } else if self.is_bare(record) && self.bare.len() < BARE_ROWS_MAX {
+                    } else if self.is_file && self.is_bare(record) && self.bare.len() < BARE_ROWS_MAX {
                         self.bare.push(self.line);
                     } else if !self.is_blank(&buffer, record) {
                         if !self.bare.is_empty() {

@@ -30,6 +30,8 @@ pub(super) struct ValueReader {
     pub(super) scratch: String,
     /// A record had a field `schema` that the table lacks, as Kafka Connect's envelopes do.
     saw_schema: bool,
+    /// A record that fills no column is rejected.
+    requires_column: bool,
 }
 
 impl RecordReader {
@@ -42,7 +44,7 @@ impl RecordReader {
         Ok(Self {
             fields: FieldSet::new(schema)?,
             names: NameTable::new(built, declared),
-            values: ValueReader { options, scratch: String::new(), saw_schema: false },
+            values: ValueReader { options, scratch: String::new(), saw_schema: false, requires_column: false },
             marker: Marker::default(),
             valued,
         })
@@ -127,6 +129,9 @@ impl ValueReader {
             self.value::<ENCODED>(scanner, column, depth + 1)?;
         }
         if progress.filled < columns.len() {
+            if self.requires_column && depth == 0 && progress.filled == 0 {
+                return unmatched(columns);
+            }
             for column in columns.iter_mut().filter(|c| c.len() == rows) {
                 if !column.field.is_nullable() || self.options.fail_on_missing_field {
                     return flaw(Code::MissingField, format!("field '{}' is missing", column.field.name()));
@@ -324,6 +329,12 @@ fn repeated(name: &str, column: &Column) -> Decode<()> {
     flaw(Code::BadRecord, message)
 }
 
+#[cold]
+fn unmatched(columns: &[Column]) -> Decode<()> {
+    let example = columns[0].field.name();
+    flaw(Code::MissingField, format!("the object has none of the table's columns, such as '{example}', at its top level"))
+}
+
 /// JSON lines: one row per record.
 pub struct JsonLines {
     reader: RecordReader,
@@ -345,6 +356,13 @@ impl JsonLines {
     #[must_use]
     pub fn of_no_file(self) -> Self {
         Self { is_file: false, is_start: false, ..self }
+    }
+
+    /// See [`crate::format::TextOptions::request_decoder`].
+    pub fn for_requests(schema: &SchemaRef, declared: &SchemaRef, options: JsonOptions) -> Result<Self> {
+        let mut lines = Self::new(schema, declared, options)?.of_no_file();
+        lines.reader.values.requires_column = true;
+        Ok(lines)
     }
 }
 
@@ -422,7 +440,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
     }
 
     fn begin(&mut self) {
-        (self.is_start, self.deferred) = (true, None);
+        (self.is_start, self.deferred) = (self.is_file, None);
     }
 
     fn decode_deferred(&mut self, weights: &mut Vec<i64>) {

@@ -76,8 +76,8 @@ pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
     let (field, is_list) = inner?;
     let name = column_name(&field);
     let instead = match is_list {
-        true => format!("declare it ARRAY<ROW<…>>, and expand it with CROSS JOIN UNNEST({name}) AS u (item), as in item.id"),
-        false => format!("declare it ROW<…>, and write {name}.id"),
+        true => format!("declare it ARRAY<ROW<…>>, and expand it with CROSS JOIN UNNEST({name}) AS u (item), as in item.<column>"),
+        false => format!("declare it ROW<…>, and write {name}.<column>"),
     };
     Some(format!("the file is a single object with none of the table's columns; they may be in its field '{field}': {instead}"))
 }
@@ -146,6 +146,7 @@ fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
         scanner.skip(1, &mut scratch).ok()?;
         members.push((target, is_exact, scanner.since(start)));
     }
+    scanner.end().ok()?;
     let is_rival = |(target, is_exact, _): &(Target, bool, &str)| {
         !is_exact
             && matches!(target, Target::Column(_))

@@ -11,8 +11,8 @@ use crate::queue::Refusal;
 use crate::record::BODY_BYTES_MAX;
 
 const RETRY: &str = "nothing was stored; send the request again";
-/// Where the messages of decoders go on to advice about files and jobs, which a client cannot follow.
-const ADVICE_ON_FILES: [&str; 4] = [": if it is a title", "; if the line is a title", "; if the file does not", ": in a new job"];
+/// Where the messages of decoders go on to advice about the job, which a client cannot follow.
+const ADVICE_ON_JOBS: &str = ": in a new job";
 
 pub(super) fn error(status: StatusCode, code: Code, message: impl Into<String>, hint: &str) -> HttpError {
     HttpError::new(status, Diagnostic::new(code, message).hint(hint))
@@ -57,9 +57,15 @@ pub(super) fn bad_body(message: impl Into<String>, code: Code) -> HttpError {
     error(StatusCode::BAD_REQUEST, code, message, "nothing was stored; correct the request and send it again")
 }
 
+pub(super) fn no_line_end(table: &str) -> HttpError {
+    let message = format!("table `{table}` expects rows after the first line, but the body has no line end");
+    let hint = "nothing was stored; with curl, use --data-binary @FILE, because -d removes line ends";
+    error(StatusCode::BAD_REQUEST, Code::BadRecord, message, hint)
+}
+
 /// The message may quote the record, because it goes only to the client that sent it.
 pub(super) fn bad_record(table: &str, bad: &Rejected) -> HttpError {
     let line = bad.position.unwrap_or(1);
-    let end = ADVICE_ON_FILES.iter().find_map(|advice| bad.message.find(advice)).unwrap_or(bad.message.len());
+    let end = bad.message.find(ADVICE_ON_JOBS).unwrap_or(bad.message.len());
     bad_body(format!("table `{table}`, line {line}: {}", with_values(&bad.message[..end])), bad.code).with("line", line)
 }

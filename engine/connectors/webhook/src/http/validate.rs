@@ -5,7 +5,7 @@ use tiderace_access::HttpError;
 use tiderace_base::error::Code;
 
 use super::body::decompress;
-use super::errors::{bad_body, bad_record, error};
+use super::errors::{bad_body, bad_record, error, no_line_end};
 use crate::options::IDEMPOTENCY_KEY;
 use crate::queue::Request;
 use crate::record::{Headers, Key, Receipt, Record, header_bytes};
@@ -34,6 +34,9 @@ pub(super) fn validate(
         Code::ClientLimit => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, failure),
         _ => failure.into(),
     })?;
+    if table.format.lacks_line_ends(&body, &decoded) {
+        return Err(no_line_end(&table.name));
+    }
     if !run.skips_bad_records
         && let Some(bad) = table.format.first_bad_record(&decoded, &headers)?
     {
