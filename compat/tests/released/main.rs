@@ -5,6 +5,7 @@
 
 mod jobs;
 mod offered;
+mod queries;
 mod stored;
 
 use std::fs;

@@ -226,7 +226,7 @@ impl Builtin {
 
 impl PartialEq for Builtin {
     fn eq(&self, other: &Self) -> bool {
-        self.function.name == other.function.name
+        (self.function.name, self.function.family) == (other.function.name, other.function.family)
     }
 }
 

@@ -28,6 +28,8 @@ pub use crate::json::clauses::json_options;
 #[doc(hidden)]
 pub use crate::json::construct::EMBEDDED as EMBEDDED_JSON;
 #[doc(hidden)]
+pub use crate::json::query::with_rounded_json;
+#[doc(hidden)]
 pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, is_number_cast, number_cast};
 #[doc(hidden)]
 pub use crate::number::decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};

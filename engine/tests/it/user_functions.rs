@@ -208,3 +208,41 @@ fn only_a_change_of_a_functions_code_is_an_edit() {
         assert!(!planner.diff(&job("f", &new), &previous).unwrap().is_unchanged(), "{new}");
     }
 }
+
+#[test]
+fn limits_change_only_if_rows_and_their_retractions_keep_the_same_outcome() {
+    let start = |folder: &tempfile::TempDir, is_changelog: bool, policy: &str, limit: &str| {
+        let job = builder(&format!(
+            "SET 'on_error' = '{policy}';
+             CREATE FUNCTION slowly(n BIGINT) RETURNS BIGINT IMMUTABLE {WASM} WITH ({limit});
+             CREATE FUNCTION wrapped(n BIGINT) RETURNS BIGINT RETURN -slowly(n);
+             CREATE MATERIALIZED VIEW v AS SELECT DISTINCT abs(wrapped(n + 1)) AS x FROM t"
+        ));
+        let job = if is_changelog { job.changelog("t") } else { job };
+        job.checkpoints(folder.path()).start().map_err(|errors| errors.to_string())
+    };
+    for (is_changelog, policies, limit, refusal) in [
+        (true, &["skip"][..], "fuel = '900000'", Some("`slowly` has a higher limit")),
+        (true, &["skip", "fail", "fail"], "fuel = '900000'", Some("`slowly` has a higher limit")),
+        (true, &["fail"], "fuel = '2000', memory = '8 MiB'", Some("`slowly` has a lower limit")),
+        (true, &["fail"], "fuel = '900000'", None),
+        (false, &["skip"], "fuel = '900000'", None),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        for policy in policies {
+            let job = start(&folder, is_changelog, policy, "fuel = '2000'").unwrap();
+            job.input("t").unwrap().push(numbers([1, if *policy == "skip" { 2000 } else { 1 }])).unwrap();
+            assert_eq!(values(&job), [4]);
+            job.stop().unwrap();
+        }
+        let resumed = start(&folder, is_changelog, "skip", limit);
+        if let Some(reason) = refusal {
+            let error = resumed.map(drop).expect_err(reason);
+            assert!(error.contains(reason), "{error}");
+        } else {
+            let job = resumed.unwrap();
+            job.input("t").unwrap().push(numbers([2000])).unwrap();
+            assert_eq!(values(&job), [4, 4002]);
+        }
+    }
+}

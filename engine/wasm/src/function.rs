@@ -43,6 +43,12 @@ impl Function {
         Ok(Self { module: module.clone(), export: export.to_owned(), returns, limits, idle: Mutex::default() })
     }
 
+    /// The limits of each call.
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
     /// Returns a value for each row. The batch must not be empty, and its types must be [supported](crate::is_supported).
     pub fn call(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);

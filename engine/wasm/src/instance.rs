@@ -20,7 +20,7 @@ const TABLES_MAX: usize = 8;
 const TABLE_ELEMENTS_MAX: usize = 100_000;
 
 /// What an instance may use.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
     /// For each call, however many rows it has. An instruction takes about one unit.

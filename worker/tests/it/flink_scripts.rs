@@ -92,3 +92,31 @@ fn the_base_of_like_is_part_of_the_identity_and_an_index_is_not() {
     assert_ne!(plan(&sql).identity(), plan(&sql.replace("'in'", "'other'")).identity());
     assert_eq!(plan(&sql).identity(), plan(&format!("{sql} CREATE INDEX ON v (id)")).identity());
 }
+
+#[test]
+fn reset_undoes_one_setting_by_any_of_its_names() {
+    let sql = "SET 'engine.mode' = 'latency'; SET 'engine.tick' = '1 s'; SET 'checkpoint.interval' = '1 s';
+        RESET 'Engine.Tick'; RESET 'execution.checkpointing.interval'; SELECT 1";
+    let settings = Planner::new().setting("checkpoint.interval", "7 s").plan(sql).unwrap().settings;
+    assert_eq!((settings.tick, settings.checkpoint_interval), (Duration::from_millis(5), Duration::from_secs(7)));
+    for (key, expected) in [("on_error", "h\n9\n"), ("table.local-time-zone", "h\n0\n")] {
+        let sql = format!("SET 'table.local-time-zone' = 'Asia/Tokyo'; RESET '{key}'; SELECT hour(to_timestamp_ltz(0, 0)) AS h");
+        assert_eq!(query(&Site::new(), &sql), expected);
+    }
+}
+
+#[test]
+fn refusals_of_set_reset_and_like_name_their_cause() {
+    assert_refused(&command(&Site::new(), &["query", "SET 'sql.functions' = 'flink'; SELECT 1"]), "only supported in jobs");
+    for (sql, expected) in [
+        ("SET;", "listing the settings"),
+        ("RESET 'engine.tik'", "unknown setting"),
+        ("SET 's3.region' = 'eu-west-1'; RESET 'client.region'", "cannot change"),
+        ("CREATE VIEW v AS SELECT 1 x; CREATE TABLE k LIKE v", "it is a view"),
+        ("CREATE VIEW v AS SELECT 1 x; DROP VIEW v; CREATE TABLE k LIKE v", "does not exist"),
+        ("CREATE TABLE v WITH ('connector' = 'print') AS SELECT 1 x; CREATE TABLE k LIKE v", "it is defined by a query"),
+    ] {
+        let error = Planner::new().plan(sql).map(drop).unwrap_err().to_string();
+        assert!(error.contains(expected), "{sql}: {error}");
+    }
+}

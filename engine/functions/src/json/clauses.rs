@@ -7,9 +7,9 @@ use arrow::array::{ArrayRef, StringViewBuilder};
 use arrow::compute::cast;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
-use serde_json::Value;
 
 use super::query::follow;
+use super::value::{Numbers, Value};
 use crate::call::{Call, Function, INTERNAL, Text, error_with_hint};
 use crate::error::Code;
 use crate::rows::{BOOLEAN, TEXT, append, takes};
@@ -71,7 +71,7 @@ fn has(call: &Call<'_>, option: &str) -> bool {
 fn value(call: &Call<'_>) -> Result<ArrayRef> {
     evaluate(call, "scalar", &|value, out| match value {
         Value::String(text) => append(out, format_args!("{text}")),
-        Value::Number(_) | Value::Bool(_) => append(out, format_args!("{value}")),
+        Value::Literal(_) => append(out, format_args!("{value}")),
         _ => false,
     })
 }
@@ -92,11 +92,11 @@ fn exists(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// `write` appends the result for a value, or returns false if the value is not the `wanted` kind.
-fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value, &mut String) -> bool) -> Result<ArrayRef> {
+fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value<'_>, &mut String) -> bool) -> Result<ArrayRef> {
     let on_empty = (has(call, ERROR_ON_EMPTY), ERROR_ON_EMPTY, call.text(3)?);
     let on_error = (has(call, ERROR_ON_ERROR), ERROR_ON_ERROR, call.text(4)?);
     let (mut out, mut buffer) = (StringViewBuilder::with_capacity(call.rows), String::new());
-    follow(call, &mut |row, found| {
+    follow(call, Numbers::AsWritten, &mut |row, found| {
         buffer.clear();
         match found {
             None => out.append_null(),

@@ -5,3 +5,4 @@ pub(crate) mod construct;
 pub(crate) mod path;
 pub(crate) mod query;
 pub(crate) mod text;
+mod value;

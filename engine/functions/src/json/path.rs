@@ -2,10 +2,11 @@
 //! prefixed by `lax` or `strict`. As in Flink, a path that can match several values gives an array of them.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use datafusion::common::Result;
-use serde_json::Value;
 
+use super::value::Value;
 use crate::call::{Call, error_with_hint};
 use crate::error::Code;
 use crate::rows::ELEMENT_BYTES;
@@ -45,7 +46,7 @@ impl Path {
     }
 
     /// The value at this path.
-    pub(crate) fn follow<'v>(&self, call: &Call<'_>, root: &'v Value) -> Result<Option<Cow<'v, Value>>> {
+    pub(super) fn follow<'v>(&self, call: &Call<'_>, root: &'v Value<'v>) -> Result<Option<Cow<'v, Value<'v>>>> {
         let single = self.steps.iter().take_while(|step| matches!(step, Step::Field(_) | Step::Index(_))).count();
         let (head, tail) = self.steps.split_at(single);
         let start = head.iter().try_fold(root, |value, step| step.one(value));
@@ -68,7 +69,7 @@ impl Path {
             call.check_size(bytes)?;
         }
         call.count_result(bytes)?;
-        Ok(Some(Cow::Owned(matches.into_iter().cloned().collect())))
+        Ok(Some(Cow::Owned(Value::Array(matches.into_iter().cloned().collect()))))
     }
 }
 
@@ -113,15 +114,15 @@ fn in_brackets(text: &str) -> Option<Step> {
 }
 
 impl Step {
-    fn one<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+    fn one<'v>(&self, value: &'v Value<'v>) -> Option<&'v Value<'v>> {
         match self {
-            Self::Field(name) => value.get(name),
-            Self::Index(index) => value.get(position(*index, value.as_array()?)?),
+            Self::Field(name) => value.as_object()?.get(name.as_str()),
+            Self::Index(index) => value.as_array().and_then(|array| array.get(position(*index, array)?)),
             _ => None,
         }
     }
 
-    fn all<'v>(&self, value: &'v Value, out: &mut Vec<&'v Value>) {
+    fn all<'v>(&self, value: &'v Value<'v>, out: &mut Vec<&'v Value<'v>>) {
         match self {
             Self::Field(_) | Self::Index(_) => out.extend(self.one(value)),
             Self::Indexes(indexes) => out.extend(indexes.iter().filter_map(|index| Self::Index(*index).one(value))),
@@ -138,16 +139,21 @@ impl Step {
     }
 }
 
-fn position(index: i64, array: &[Value]) -> Option<usize> {
+fn position(index: i64, array: &[Value<'_>]) -> Option<usize> {
     usize::try_from(if index < 0 { index + array.len() as i64 } else { index }).ok()
 }
 
-fn children(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(serde_json::Map::values))
+fn children<'v>(value: &'v Value<'v>) -> impl Iterator<Item = &'v Value<'v>> {
+    value.as_array().into_iter().flatten().chain(value.as_object().into_iter().flat_map(BTreeMap::values))
 }
 
 /// About the length of a value as text.
-fn size(value: &Value) -> usize {
-    let keys = value.as_object().map_or(0, |object| object.keys().map(String::len).sum());
-    ELEMENT_BYTES + keys + value.as_str().map_or(0, str::len) + children(value).map(size).sum::<usize>()
+fn size(value: &Value<'_>) -> usize {
+    let own = match value {
+        Value::Object(members) => members.keys().map(|key| key.len()).sum(),
+        Value::String(text) => text.len(),
+        Value::Literal(text) => text.len(),
+        Value::Null | Value::Rounded(_) | Value::Array(_) => 0,
+    };
+    ELEMENT_BYTES + own + children(value).map(size).sum::<usize>()
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, BooleanBuilder, StringViewBuilder};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::logical_expr::Volatility;
-use serde_json::Value;
+use datafusion::logical_expr::{ScalarUDF, Volatility};
 
 use super::path::Path;
 use super::text::has_duplicate_keys;
-use crate::call::{Call, Function, error_with_hint, is_text};
+use super::value::{Numbers, Value};
+use crate::call::{Builtin, Call, Function, INTERNAL, error_with_hint, is_text};
 use crate::error::Code;
 use crate::rows::{BOOLEAN, TEXT, takes};
 
@@ -47,7 +47,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
              object, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Utf8View),
-        eval: json_value,
+        eval: |call| json_value(call, Numbers::AsWritten),
     },
     Function {
         name: "json_query",
@@ -57,7 +57,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         doc: "The array or object at a path, as JSON; NULL for any other value, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Utf8View),
-        eval: json_query,
+        eval: |call| json_query(call, Numbers::AsWritten),
     },
     Function {
         name: "json_exists",
@@ -77,7 +77,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         doc: "Parses a string as JSON and returns it in compact form. Invalid JSON is an error.",
         volatility: Volatility::Immutable,
         types: |types| takes(types, &[TEXT, BOOLEAN], 1, TEXT),
-        eval: |call| parse_json(call, false),
+        eval: |call| parse_json(call, Numbers::AsWritten, false),
     },
     Function {
         name: "try_parse_json",
@@ -87,12 +87,31 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         doc: "Like parse_json, but returns NULL for invalid JSON.",
         volatility: Volatility::Immutable,
         types: |types| takes(types, &[TEXT, BOOLEAN], 1, TEXT),
-        eval: |call| parse_json(call, true),
+        eval: |call| parse_json(call, Numbers::AsWritten, true),
     },
 ];
 
+/// The functions of plan version 1. They have the same names, which are part of a plan's hash.
+const ROUNDING: &[Function] = &[
+    Function { family: INTERNAL, eval: |call| json_value(call, Numbers::Rounded), ..FUNCTIONS[0] },
+    Function { family: INTERNAL, eval: |call| json_query(call, Numbers::Rounded), ..FUNCTIONS[1] },
+    Function { family: INTERNAL, eval: |call| parse_json(call, Numbers::Rounded, false), ..FUNCTIONS[3] },
+    Function { family: INTERNAL, eval: |call| parse_json(call, Numbers::Rounded, true), ..FUNCTIONS[4] },
+];
+
+/// For a function that keeps the digits of JSON numbers: its predecessor, which rounds them.
+#[must_use]
+pub fn with_rounded_json(function: &ScalarUDF) -> Option<ScalarUDF> {
+    let rounding = ROUNDING.iter().find(|rounding| rounding.name == function.name())?;
+    Some(ScalarUDF::from(Builtin::new(rounding))).filter(|rounding| rounding != function)
+}
+
 /// Calls `each` with each row's index, its path and the value there; with `None` if the JSON or the path is NULL.
-pub(super) fn follow(call: &Call<'_>, each: &mut dyn FnMut(usize, Option<(&Path, Option<&Value>)>) -> Result<()>) -> Result<()> {
+pub(super) fn follow(
+    call: &Call<'_>,
+    numbers: Numbers,
+    each: &mut dyn FnMut(usize, Option<(&Path, Option<&Value<'_>>)>) -> Result<()>,
+) -> Result<()> {
     let (json, path_text) = (call.text(0)?, call.text(1)?);
     let mut current: Option<(&str, Path)> = None;
     for row in 0..call.rows {
@@ -103,7 +122,7 @@ pub(super) fn follow(call: &Call<'_>, each: &mut dyn FnMut(usize, Option<(&Path,
         if current.as_ref().is_none_or(|(known, _)| *known != text) {
             current = Some((text, Path::parse(text)?));
         }
-        let value = serde_json::from_str::<Value>(json).ok();
+        let value = Value::parse(json, numbers).ok();
         let Some((_, path)) = &current else { continue };
         let found = value.as_ref().map_or(Ok(None), |value| path.follow(call, value))?;
         each(row, Some((path, found.as_deref())))?;
@@ -111,13 +130,13 @@ pub(super) fn follow(call: &Call<'_>, each: &mut dyn FnMut(usize, Option<(&Path,
     Ok(())
 }
 
-fn json_value(call: &Call<'_>) -> Result<ArrayRef> {
+fn json_value(call: &Call<'_>, numbers: Numbers) -> Result<ArrayRef> {
     let mut out = StringViewBuilder::with_capacity(call.rows);
-    follow(call, &mut |_, found| {
+    follow(call, numbers, &mut |_, found| {
         match found.and_then(|(_, value)| value) {
             Some(Value::String(text)) => out.try_append_value(text)?,
-            Some(Value::Number(number)) => out.try_append_value(number.to_string())?,
-            Some(Value::Bool(value)) => out.try_append_value(if *value { "true" } else { "false" })?,
+            Some(Value::Rounded(number)) => out.try_append_value(number.to_string())?,
+            Some(Value::Literal(text)) => out.try_append_value(text)?,
             Some(Value::Null | Value::Array(_) | Value::Object(_)) | None => out.append_null(),
         }
         Ok(())
@@ -125,9 +144,9 @@ fn json_value(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-fn json_query(call: &Call<'_>) -> Result<ArrayRef> {
+fn json_query(call: &Call<'_>, numbers: Numbers) -> Result<ArrayRef> {
     let mut out = StringViewBuilder::with_capacity(call.rows);
-    follow(call, &mut |_, found| {
+    follow(call, numbers, &mut |_, found| {
         match found.and_then(|(_, value)| value) {
             Some(value @ (Value::Array(_) | Value::Object(_))) => out.try_append_value(value.to_string())?,
             _ => out.append_null(),
@@ -139,17 +158,17 @@ fn json_query(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn json_exists(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = BooleanBuilder::with_capacity(call.rows);
-    follow(call, &mut |_, found| {
+    follow(call, Numbers::AsWritten, &mut |_, found| {
         out.append_option(found.map(|(_, value)| value.is_some()));
         Ok(())
     })?;
     Ok(Arc::new(out.finish()))
 }
 
-fn parse_json(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
+fn parse_json(call: &Call<'_>, numbers: Numbers, lenient: bool) -> Result<ArrayRef> {
     let mut out = StringViewBuilder::with_capacity(call.rows);
     call.each_row(&mut |row| {
-        let parsed = row.map(|row| match serde_json::from_str::<Value>(row.text(0)) {
+        let parsed = row.map(|row| match Value::parse(row.text(0), numbers) {
             Ok(value) if !row.boolean_or(1, true) && has_duplicate_keys(row.text(0), &value) => Err("duplicate key".to_owned()),
             parsed => parsed.map_err(|error| error.to_string()),
         });

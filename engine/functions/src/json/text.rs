@@ -4,8 +4,8 @@ use arrow::array::ArrayRef;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
+use super::value::{Numbers, Value};
 use crate::call::{Call, Function, INTERNAL, error_with_hint};
 use crate::error::Code;
 use crate::rows::{BOOLEAN, INTEGER, TEXT, append, takes, text_array};
@@ -85,8 +85,8 @@ fn characters(json: &str) -> impl Iterator<Item = (char, bool)> {
 }
 
 /// Whether parsing `json` into `value` dropped a member.
-pub(super) fn has_duplicate_keys(json: &str, value: &Value) -> bool {
-    fn members(value: &Value) -> usize {
+pub(super) fn has_duplicate_keys(json: &str, value: &Value<'_>) -> bool {
+    fn members(value: &Value<'_>) -> usize {
         match value {
             Value::Object(object) => object.len() + object.values().map(members).sum::<usize>(),
             Value::Array(array) => array.iter().map(members).sum(),
@@ -151,7 +151,7 @@ fn unquote(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn element_texts(call: &Call<'_>) -> Result<ArrayRef> {
     call.map_to_texts(&mut |row, push| {
-        let Ok(Value::Array(elements)) = serde_json::from_str(row.text(0)) else { return Ok(false) };
+        let Ok(Value::Array(elements)) = Value::parse(row.text(0), Numbers::AsWritten) else { return Ok(false) };
         for element in elements {
             match element {
                 Value::Null => push(None)?,
@@ -166,9 +166,13 @@ fn element_texts(call: &Call<'_>) -> Result<ArrayRef> {
 fn subscript(call: &Call<'_>) -> Result<ArrayRef> {
     let is_position = call.data_type(1) == INTEGER;
     call.map_to_text(&mut |row, out| {
-        let value: Value = serde_json::from_str(row.text(0)).unwrap_or_default();
+        let value = Value::parse(row.text(0), Numbers::AsWritten).unwrap_or_default();
         let index = usize::try_from(row.integer(1).saturating_sub(1)).ok();
-        let found = if is_position { index.and_then(|index| value.get(index)) } else { value.get(row.text(1)) };
+        let found = if is_position {
+            index.and_then(|index| value.as_array()?.get(index))
+        } else {
+            value.as_object().and_then(|members| members.get(row.text(1)))
+        };
         Ok(found.is_some_and(|found| append(out, format_args!("{found}"))))
     })
 }

@@ -47,9 +47,11 @@ use crate::catalog::Catalog;
 use crate::connect::Connectors;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::normalize::{self, synonyms};
-use crate::parse::ast::{DropKind, Emit, Show, Statement, StatementKind, ViewKind};
+use crate::parse::ast::{DropKind, Emit, Set, Show, Statement, StatementKind, ViewKind};
 use crate::parse::{script, shorthand};
 use crate::qualify::namespaces::Namespaces;
+use crate::settings::assignments::Assignments;
+use crate::settings::functions::Semantics;
 use crate::settings::version::{self, PlanVersion};
 use crate::settings::{Settings, s3};
 
@@ -73,6 +75,7 @@ pub struct BatchOptions {
 pub struct BatchSession {
     options: BatchOptions,
     settings: Settings,
+    assignments: Assignments,
     s3_settings: BTreeMap<String, String>,
     /// The value of `plan.version`.
     version: PlanVersion,
@@ -104,6 +107,7 @@ impl BatchSession {
     /// Creates an empty session.
     pub fn new(options: BatchOptions) -> Result<Self, Diagnostics> {
         let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
+        check_semantics(Semantics::configured(&options.config))?;
         let pool = Arc::new(FairSpillPool::new(options.memory_bytes));
         let environment = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc().map_err(|error| {
             Diagnostics::from(Diagnostic::new(Code::Internal, format!("cannot start the query session: {error}")))
@@ -113,6 +117,7 @@ impl BatchSession {
             s3_settings: s3::configured(&options.config),
             options,
             settings,
+            assignments: Assignments::default(),
             connectors: Connectors::default(),
             namespaces: Namespaces::for_batch(),
             catalog: Catalog::default(),
@@ -188,6 +193,16 @@ impl BatchSession {
         })
     }
 
+    fn set(&mut self, set: &Set) -> Result<()> {
+        check_semantics(Semantics::default().after(&set.key, &set.value))?;
+        self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+        crate::connect::s3::add_setting(&mut self.s3_settings, &set.key, &set.value)?;
+        if set.key.eq_ignore_ascii_case(version::SETTING) {
+            self.version = PlanVersion::parse(&set.value).unwrap_or(self.version);
+        }
+        Ok(())
+    }
+
     fn statement(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
         if let Some(reply) = self.function_statement(statement)? {
             return Ok(reply);
@@ -253,23 +268,17 @@ impl BatchSession {
             }
             StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION … AS 'class'")),
             StatementKind::Set(set) => {
-                self.settings.set(&set.key, &set.value, Some(set.key_span))?;
-                crate::connect::s3::add_setting(&mut self.s3_settings, &set.key, &set.value)?;
-                if set.key.eq_ignore_ascii_case(version::SETTING) {
-                    self.version = PlanVersion::parse(&set.value).unwrap_or(self.version);
-                }
+                self.set(set)?;
+                self.assignments.add(set);
                 Reply::Done
             }
-            StatementKind::Reset(None) => {
+            StatementKind::Reset(key) => {
+                let remaining = self.assignments.reset(key.as_ref())?;
                 self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
                 self.s3_settings = s3::configured(&self.options.config);
                 self.version = version::configured(&self.options.config).unwrap_or(PlanVersion::NEWEST);
+                remaining.iter().try_for_each(|set| self.set(set))?;
                 Reply::Done
-            }
-            StatementKind::Reset(Some(set)) => {
-                return Err(Diagnostic::new(Code::Unsupported, "RESET of a single setting is not supported")
-                    .at(set.key_span)
-                    .hint("use SET with the default value"));
             }
             StatementKind::Drop(drop) => {
                 let mut drop = drop.clone();
@@ -296,5 +305,13 @@ impl BatchSession {
                 }
             }
         })
+    }
+}
+
+fn check_semantics(semantics: Semantics) -> Result<()> {
+    match semantics {
+        Semantics::Postgresql => Ok(()),
+        Semantics::Flink => Err(Diagnostic::new(Code::Unsupported, "'sql.functions' = 'flink' is only supported in jobs")
+            .hint("save the statements to a file and run: tiderace run job.sql")),
     }
 }

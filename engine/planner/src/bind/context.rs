@@ -25,11 +25,13 @@ use super::window_call::WindowTvfPlanner;
 use super::{join_marker, window_functions};
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
+use crate::functions::with_rounded_json;
 use crate::operators::aggregate::AggregateFunction;
 use crate::parse::types;
 use crate::settings::edition::Edition;
 use crate::settings::functions::Semantics;
 use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 use crate::time::Zone;
 use crate::workarounds::long_product::LongProduct;
 
@@ -134,8 +136,9 @@ impl Session {
         self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
     }
 
-    /// Applies `sql.functions` to the calls that the user wrote.
+    /// Applies `sql.functions` to the calls that the user wrote, and decodes BYTEA literals.
     pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
+        super::text_literals::decode_bytea(syntax, &LogicalRules::of(&self.options))?;
         match self.semantics {
             Semantics::Postgresql => Ok(()),
             Semantics::Flink => crate::normalize::flink::results::apply(syntax).map_err(external),
@@ -214,6 +217,11 @@ impl Session {
         }
     }
 
+    fn in_plan_version(&self, function: &Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+        let earlier = with_rounded_json(function).filter(|_| !LogicalRules::of(&self.options).uses(PlanRule::ExactJsonNumbers));
+        earlier.map_or_else(|| function.clone(), Arc::new)
+    }
+
     fn function_name(&self, name: &str) -> String {
         let lower = name.to_ascii_lowercase();
         self.functions.alias(&lower).map_or(lower, str::to_owned)
@@ -266,7 +274,7 @@ impl ContextProvider for Session {
         self.functions
             .get(&known)
             .or_else(|| self.state.scalar_functions().get(&known))
-            .cloned()
+            .map(|function| self.in_plan_version(function))
             .or_else(|| join_marker::marker(name))
     }
 

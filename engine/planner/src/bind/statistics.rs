@@ -1,6 +1,7 @@
 //! The signatures of the statistics that DataFusion lacks or rounds, and their accumulators for batch queries. A job runs them in
 //! `operators::aggregate`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
@@ -102,13 +103,14 @@ impl AggregateUDFImpl for Function {
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
-        let count = if matches!(self.statistic, Statistic::Pairs(_)) { 3 } else { 1 };
+        let count = if matches!(self.statistic, Statistic::Pairs(_)) && !args.is_distinct { 3 } else { 1 };
         Ok((0..count).map(|at| Arc::new(Field::new(format!("{}[{at}]", args.name), DataType::Binary, true))).collect())
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         match self.statistic {
             Statistic::Pairs(function) if !args.is_distinct => Ok(Box::new(Pairs { function, sums: Comoments::default() })),
+            Statistic::Pairs(function) => Ok(Box::new(DistinctPairs { function, counts: BTreeMap::new() })),
             Statistic::PercentileCont if !args.is_distinct || args.exprs.len() == 2 => {
                 let value = args.exprs[1].evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())));
                 let constant = if let Ok(ColumnarValue::Scalar(constant)) = &value { Some(constant) } else { None };
@@ -127,10 +129,20 @@ struct Pairs {
     sums: Comoments,
 }
 
+/// The rows in which both arguments have a value.
+fn pairs(columns: &[ArrayRef]) -> impl Iterator<Item = (f64, f64)> {
+    let rows = columns[0].as_primitive::<Float64Type>().iter().zip(columns[1].as_primitive::<Float64Type>());
+    rows.filter_map(|(y, x)| y.zip(x))
+}
+
+/// One NaN and one zero, as in a job.
+fn canonical(value: f64) -> f64 {
+    if value.is_nan() { f64::NAN } else { value + 0.0 }
+}
+
 impl Pairs {
     fn add(&mut self, columns: &[ArrayRef], weight: i64) {
-        let pairs = columns[0].as_primitive::<Float64Type>().iter().zip(columns[1].as_primitive::<Float64Type>());
-        pairs.filter_map(|(y, x)| y.zip(x)).for_each(|(y, x)| self.sums.add(y, x, weight));
+        pairs(columns).for_each(|(y, x)| self.sums.add(y, x, weight));
     }
 }
 
@@ -167,6 +179,62 @@ impl Accumulator for Pairs {
     }
 }
 
+#[derive(Debug)]
+struct DistinctPairs {
+    function: PairFunction,
+    /// How often each pair occurs, by its bytes.
+    counts: BTreeMap<[[u8; 8]; 2], i64>,
+}
+
+impl DistinctPairs {
+    fn add(&mut self, columns: &[ArrayRef], weight: i64) {
+        for (y, x) in pairs(columns) {
+            *self.counts.entry([y, x].map(|value| canonical(value).to_le_bytes())).or_default() += weight;
+        }
+    }
+}
+
+impl Accumulator for DistinctPairs {
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let mut sums = Comoments::default();
+        self.counts.keys().for_each(|[y, x]| sums.add(f64::from_le_bytes(*y), f64::from_le_bytes(*x), 1));
+        Ok(ScalarValue::Float64(sums.evaluate(self.function)))
+    }
+
+    fn update_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+        self.add(columns, 1);
+        Ok(())
+    }
+
+    fn retract_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+        self.add(columns, -1);
+        self.counts.retain(|_, count| *count != 0);
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![ScalarValue::Binary(Some(self.counts.keys().flatten().flatten().copied().collect()))])
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.counts.extend(word_pairs(&states[0]).map(|pair| (*pair, 1)));
+        Ok(())
+    }
+
+    fn size(&self) -> usize {
+        // A tree's nodes may be half empty.
+        size_of_val(self) + 2 * self.counts.len() * size_of::<(f64, f64, i64)>()
+    }
+}
+
+fn word_pairs(states: &ArrayRef) -> impl Iterator<Item = &[[u8; 8]; 2]> {
+    states.as_binary::<i32>().iter().flatten().flat_map(|state| state.as_chunks::<8>().0.as_chunks::<2>().0)
+}
+
 /// The values of a percentile, each with its frequency. That is negative for a row that has left the frame.
 #[derive(Debug)]
 struct Weighted {
@@ -180,8 +248,6 @@ impl Weighted {
         let frequencies =
             columns.get(2).into_iter().flat_map(AsArray::as_primitive::<Int32Type>).chain(std::iter::repeat(Some(1)));
         let rows = columns[0].as_primitive::<Float64Type>().iter().zip(frequencies);
-        // One NaN and one zero, as in a job.
-        let canonical = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
         self.values.extend(rows.filter_map(|(value, frequency)| Some((canonical(value?), sign * i64::from(frequency?.max(0))))));
     }
 
@@ -233,7 +299,7 @@ impl Accumulator for Weighted {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let entries = states[0].as_binary::<i32>().iter().flatten().flat_map(|state| state.as_chunks::<8>().0.as_chunks::<2>().0);
+        let entries = word_pairs(&states[0]);
         self.values.extend(entries.map(|[value, frequency]| (f64::from_le_bytes(*value), i64::from_le_bytes(*frequency))));
         Ok(())
     }

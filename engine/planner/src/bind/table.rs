@@ -1,6 +1,6 @@
 //! Binds `CREATE TABLE`: computed columns, the watermark, `on_error` and the connector.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::{Connector, Options, table_options};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
-use crate::expr::unqualified;
+use crate::expr::{clock, unqualified};
 use crate::normalize::synonyms;
 use crate::parse::types::{data_type_name, with_time_digits};
 use crate::parse::walk;
@@ -35,6 +35,8 @@ pub(crate) struct PlannedTable {
     pub schema: SchemaRef,
     /// For each column that is computed: its expression over physical and metadata columns.
     pub computed: Vec<Option<Expr>>,
+    /// The volatile computed columns. Unlike in `computed`, they read each other by name, so each can be evaluated once.
+    pub volatile: BTreeMap<usize, Expr>,
     /// The time column and the watermark over all columns.
     pub watermark: Option<(usize, Expr)>,
     pub on_error: Option<OnError>,
@@ -86,12 +88,13 @@ impl PlannedTable {
         let physical_schema = dfschema(&physical_fields).map_err(|e| diagnose(&e, span))?;
         let mut known = Known::of(physical_fields);
         let mut expressions: HashMap<String, Expr> = HashMap::new();
+        let mut volatile = BTreeMap::new();
         for column in &def.columns {
             match &column.source {
                 ColumnSource::Computed(ast) => {
                     let what = format!("the computed column `{}`", column.field.name());
                     let named = known.named_in(ast).map_err(|e| diagnose(&e, span))?;
-                    let expr = match plan_expr(session, ast, &named, &what) {
+                    let written = match plan_expr(session, ast, &named, &what) {
                         Ok(expr) => expr,
                         // Plan again with all columns, so that the error lists them.
                         Err(_) => {
@@ -99,7 +102,11 @@ impl PlannedTable {
                             plan_expr(session, ast, &all, &what).map_err(|e| diagnose(&e, column.span))?
                         }
                     };
-                    let expr = substitute(expr, &expressions).map_err(|e| diagnose(&e, column.span))?;
+                    let expr = substitute(&written, &expressions, |_| true).map_err(|e| diagnose(&e, column.span))?;
+                    if varies_by_call(&expr) {
+                        let own = substitute(&written, &expressions, |other| !varies_by_call(other));
+                        volatile.insert(fields.len(), own.map_err(|e| diagnose(&e, column.span))?);
+                    }
                     let expr = to_be_inlined(expr, &physical_schema, session.options(), session.zone())
                         .map_err(|e| diagnose(&e, column.span))?;
                     let (_, field) = expr.to_field(physical_schema.as_ref()).map_err(|e| diagnose(&e, column.span))?;
@@ -163,7 +170,7 @@ impl PlannedTable {
             Some(_) => Alignment::read(&def.options).map_err(|e| in_table(e, &def.name, span))?,
             None => Alignment::default(),
         };
-        Ok(Self { def, schema, computed, watermark, on_error, alignment, changes_repeat: false })
+        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: false })
     }
 }
 
@@ -230,6 +237,7 @@ pub(crate) fn plan_expr(
     schema: &DFSchemaRef,
     what: &str,
 ) -> Result<Expr, DataFusionError> {
+    table_check::without_subqueries(ast, what)?;
     let mut ast = ast.clone();
     session.apply_semantics(&mut ast)?;
     synonyms::write_out_in_job(&mut ast, &|name| session.has_function(name)).map_err(crate::diagnostics::external)?;
@@ -255,17 +263,24 @@ pub(crate) fn plan_expr(
     plan(&ast).map_err(|error| letter_case::located(&ast, error))
 }
 
-fn substitute(expr: Expr, computed: &HashMap<String, Expr>) -> Result<Expr, DataFusionError> {
-    expr.transform_up(|e| {
-        Ok(match &e {
-            Expr::Column(column) => match computed.get(&column.name) {
-                Some(with) => Transformed::yes(with.clone()),
-                None => Transformed::no(e),
-            },
-            _ => Transformed::no(e),
+/// The current time doesn't count: it is the same throughout an epoch.
+fn varies_by_call(expr: &Expr) -> bool {
+    expr.exists(|part| Ok(part.is_volatile_node() && clock::time_function(part).is_none())).unwrap_or(true)
+}
+
+/// Replaces the chosen computed columns with their expressions.
+fn substitute(expr: &Expr, computed: &HashMap<String, Expr>, is_chosen: fn(&Expr) -> bool) -> Result<Expr, DataFusionError> {
+    expr.clone()
+        .transform_up(|e| {
+            Ok(match &e {
+                Expr::Column(column) => match computed.get(&column.name).filter(|with| is_chosen(with)) {
+                    Some(with) => Transformed::yes(with.clone()),
+                    None => Transformed::no(e),
+                },
+                _ => Transformed::no(e),
+            })
         })
-    })
-    .map(|t| t.data)
+        .map(|t| t.data)
 }
 
 /// The connector of a table.

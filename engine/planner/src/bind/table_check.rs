@@ -1,9 +1,12 @@
 //! Checks a table when it is created, not when it is first read: clauses that its connector would ignore, and expressions over more than
 //! the row.
 
+use std::ops::ControlFlow;
+
 use datafusion::common::DataFusionError;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::Expr;
+use sqlparser::ast;
 
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::ConnectorSpec;
@@ -13,6 +16,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::parse::ast::CreateTable;
 use crate::parse::keyword::closest as closest_name;
 use crate::parse::tokens::span_of;
+use crate::parse::walk;
 
 /// Rejects metadata that the connector doesn't provide, and `PARTITIONED BY` where it has no effect.
 pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &ConnectorSpec) -> Result<()> {
@@ -70,10 +74,21 @@ pub(crate) fn of_one_row(expr: &Expr, what: &str) -> Result<(), DataFusionError>
             Expr::GroupingSet(_) => (Code::NotGrouped, "GROUPING SETS".to_owned()),
             _ => return Ok(TreeNodeRecursion::Continue),
         };
-        let message = format!("{found} is not allowed in {what}, which is computed from a single row");
-        Err(external(
-            Diagnostic::new(code, message).hint("move it to a query over the table, such as a view or the SELECT of an INSERT"),
-        ))
+        Err(not_allowed(code, &found, what))
     })?;
     Ok(())
+}
+
+/// Rejects a subquery before it is planned, which could fail with a misleading error.
+pub(crate) fn without_subqueries(expr: &ast::Expr, what: &str) -> Result<(), DataFusionError> {
+    let found = walk::expressions(expr, |part| match part {
+        ast::Expr::Subquery(_) | ast::Expr::Exists { .. } | ast::Expr::InSubquery { .. } => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    if found.is_break() { Err(not_allowed(Code::UnsupportedJoin, "a subquery", what)) } else { Ok(()) }
+}
+
+fn not_allowed(code: Code, found: &str, what: &str) -> DataFusionError {
+    let message = format!("{found} is not allowed in {what}, which is computed from a single row");
+    external(Diagnostic::new(code, message).hint("move it to a query over the table, such as a view or the SELECT of an INSERT"))
 }

@@ -7,7 +7,7 @@ use super::compare::Comparison;
 use super::flow::Flow;
 use super::outline::Entry;
 use super::sinks::is_upserted;
-use super::term::{Column, widens};
+use super::term::{Column, Physical, widens};
 use crate::operators::PORT_MAIN;
 use crate::operators::chain::{FusedChain, Step};
 use crate::runtime::graph::Route;
@@ -27,12 +27,15 @@ pub(super) enum History {
     Gone,
 }
 
-fn is_repeatable(chain: &FusedChain) -> bool {
-    let mut exprs = chain.steps().iter().flat_map(|step| match step {
+pub(super) fn expressions(chain: &FusedChain) -> impl Iterator<Item = &Physical> {
+    chain.steps().iter().flat_map(|step| match step {
         Step::Filter { predicate, .. } => std::slice::from_ref(predicate),
         Step::Project { exprs, .. } => exprs.as_slice(),
-    });
-    !chain.uses_time() && !exprs.any(|expr| expr.exists(|part| Ok(part.is_volatile_node())).unwrap_or(true))
+    })
+}
+
+fn is_repeatable(chain: &FusedChain) -> bool {
+    !chain.uses_time() && !expressions(chain).any(|expr| expr.exists(|part| Ok(part.is_volatile_node())).unwrap_or(true))
 }
 
 impl Comparison<'_> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::descriptor::Class;
 use super::outline::{Entry, Ids, Outline};
 use super::pairing::{Partner, pair};
-use super::{OperatorVerdict, Verdict};
+use super::{OperatorVerdict, Verdict, limits};
 use crate::job::JobPlan;
 use crate::runtime::restore::{Backfill, Origin};
 use crate::stream::op::StreamOp;
@@ -77,6 +77,8 @@ pub(super) struct Outcome {
     /// The columns of sink nodes that get NULL in a retraction, by node.
     pub padded: BTreeMap<usize, BTreeSet<usize>>,
     pub removes_sinks: bool,
+    /// As in [`Stored`], but including the old job.
+    pub may_have_skipped: bool,
 }
 
 /// What is known about the checkpoint.
@@ -85,6 +87,8 @@ pub(super) struct Stored {
     pub time_us: i64,
     /// The sink nodes that have output which is not published yet, by name.
     pub unpublished: BTreeSet<String>,
+    /// Whether a run before the old job could skip changing rows for which a module failed.
+    pub may_have_skipped: bool,
     /// By node of the old plan.
     pub incomplete: BTreeMap<usize, i64>,
 }
@@ -97,11 +101,13 @@ pub(super) struct Comparison<'a> {
     pub origins: Vec<Origin>,
     pub backfills: Vec<Backfill>,
     pub padded: BTreeMap<usize, BTreeSet<usize>>,
+    limit_conflicts: BTreeMap<usize, String>,
 }
 
 pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outcome {
     let (new, partners) = pair(job, old);
     let origins = vec![Origin::Empty; job.stream.nodes.len()];
+    let may_have_skipped = stored.may_have_skipped || limits::skips_rows(old.job);
     let mut it = Comparison {
         old,
         new: &new,
@@ -110,6 +116,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
         origins,
         backfills: Vec::new(),
         padded: BTreeMap::new(),
+        limit_conflicts: limits::conflicts(old.job, job, may_have_skipped),
     };
     for entry in new.entries().filter(|entry| entry.descriptor.class != Class::Sink) {
         let decision = match entry.descriptor.class {
@@ -122,7 +129,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
     for table in sinks.filter_map(|entry| entry.descriptor.table.as_deref()).collect::<BTreeSet<_>>() {
         it.sinks(table);
     }
-    it.finish(&partners)
+    it.finish(&partners, may_have_skipped)
 }
 
 impl Comparison<'_> {
@@ -138,6 +145,9 @@ impl Comparison<'_> {
 
     /// Records a decision, after adding what follows from those on the inputs.
     pub(super) fn decide(&mut self, entry: &Entry, mut decision: Decision) {
+        if let Some(reason) = self.limit_conflicts.get(&entry.node).filter(|_| decision.from.is_some()) {
+            decision = Decision { from: decision.from, ..Decision::refuse(reason, limits::HINT) };
+        }
         let passed_on = |input: &Decision| match input.verdict {
             Verdict::Forward | Verdict::Partial | Verdict::Refuse => input.verdict,
             _ if input.is_filtered && decision.from.is_some() && !decision.replays => Verdict::Forward,
@@ -234,7 +244,7 @@ impl Comparison<'_> {
         (verdicts, removes_sinks)
     }
 
-    fn finish(mut self, partners: &BTreeMap<usize, Partner>) -> Outcome {
+    fn finish(mut self, partners: &BTreeMap<usize, Partner>, may_have_skipped: bool) -> Outcome {
         let mut fresh = Ids::besides(self.old.entries().chain(self.new.entries()).map(|entry| &entry.id));
         let (mut verdicts, mut ids, mut incomplete) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for entry in self.new.entries().filter(|entry| !entry.is_repeated) {
@@ -260,6 +270,7 @@ impl Comparison<'_> {
             incomplete,
             padded: self.padded,
             removes_sinks,
+            may_have_skipped,
         }
     }
 }
@@ -293,6 +304,7 @@ impl Outcome {
             incomplete: stored.map(|stored| stored.incomplete.clone()).unwrap_or_default(),
             padded: BTreeMap::new(),
             removes_sinks: false,
+            may_have_skipped: stored.is_some_and(|stored| stored.may_have_skipped),
         }
     }
 

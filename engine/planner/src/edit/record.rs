@@ -30,6 +30,9 @@ pub(super) struct JobRecord {
     settings: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Modules::is_empty")]
     pub modules: Modules,
+    /// Whether an earlier run could skip changing rows for which a module failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_skipped: bool,
     edition: u32,
     plan_version: u32,
     pub cores: usize,
@@ -79,6 +82,7 @@ impl JobRecord {
             withheld_variables: variables,
             settings: planner.config.iter().filter(is_stored).map(|(key, value)| (key.clone(), value.clone())).collect(),
             modules: job.modules.clone(),
+            may_have_skipped: false,
             edition: match job.edition() {
                 Edition::First => 1,
                 Edition::Second => 2,

@@ -40,11 +40,12 @@ impl Planner {
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
             unpublished: output.map(|(_, node, _)| node.to_owned()).collect(),
-            incomplete: BTreeMap::new(),
+            ..Stored::default()
         };
         let mut restore = match checkpoint.record().map(JobRecord::decode).transpose()? {
             Some(record) => {
                 facts.incomplete = record.incomplete();
+                facts.may_have_skipped = record.may_have_skipped;
                 match record.plan(self) {
                     Ok(job) => self.edit(sql, fresh, OldJob { job, ids: record.ids() }, &facts)?,
                     Err(errors) => self.without_old_plan(sql, fresh, &record, &facts, &errors)?,
@@ -197,11 +198,12 @@ impl Planner {
         outcome: Outcome,
         old: Option<JobPlan>,
     ) -> Result<RestorePlan, Diagnostics> {
-        let Outcome { verdicts, origins, backfills, ids, incomplete, padded, removes_sinks } = outcome;
+        let Outcome { verdicts, origins, backfills, ids, incomplete, padded, removes_sinks, may_have_skipped } = outcome;
         plan.incomplete = incomplete;
         plan.allow_nulls(&padded);
-        let record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &ids)).encode()?;
-        let mut migration = Migration::new(record, origins);
+        let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &ids));
+        record.may_have_skipped = may_have_skipped;
+        let mut migration = Migration::new(record.encode()?, origins);
         (migration.backfills, migration.old) = (backfills, old.map(|old| old.graph));
         Ok(RestorePlan { plan, verdicts, migration, removes_sinks })
     }

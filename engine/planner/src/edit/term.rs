@@ -23,7 +23,7 @@ use crate::bind::large::stepwise::steps_of;
 use crate::compile::concat_limit::ConcatLimit;
 use crate::compile::scaled_column::ScaledColumn;
 use crate::compile::true_if_error::TrueIfError;
-use crate::functions::CheckedCall;
+use crate::functions::{CheckedCall, with_rounded_json};
 use crate::optimize::checked_expressions::compiled_body;
 use crate::user_functions::call::{Implementation, UserCall};
 use crate::workarounds::checked_negative::CheckedNegative;
@@ -349,7 +349,8 @@ impl<'c> Scope<'c> {
             }
             _ => {
                 let args = joined(args.iter().map(|arg| self.typed(arg)), ", ");
-                term(format!("{name}{parameters}({args}):{}", field_type(result)))
+                let variant = if with_rounded_json(function).is_some() { "{exact}" } else { "" };
+                term(format!("{name}{variant}{parameters}({args}):{}", field_type(result)))
             }
         }
     }

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Spanned, Subscript,
-    Value, VisitMut,
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
+    OrderByExpr, Query, Spanned, Subscript, Value, VisitMut,
 };
 
 use super::flink::forms;
@@ -37,6 +37,8 @@ fn aggregate(name: &str, arguments: usize) -> Option<&'static str> {
         ("count_if" | "countif", 1) => "count(CASE WHEN $1 THEN 1 END)",
         ("string_agg" | "group_concat", 1) => "string_agg(CAST($1 AS STRING), ',')",
         ("group_concat", 2) => "string_agg(CAST($1 AS STRING), $2)",
+        // Not `string_agg`: DataFusion needs all its calls in a query to have the same order.
+        ("listagg", 2) => "array_agg($1) FILTER (WHERE $1 IS NOT NULL)",
         ("approx_count_distinct", 1) => "approx_distinct($1)",
         _ => return None,
     })
@@ -130,7 +132,7 @@ pub(super) fn replace(node: &mut impl VisitMut, replacement: impl Fn(&mut Expr) 
     flow.break_value().map_or(Ok(()), Err)
 }
 
-/// Completes open slices, lets `sum` and `avg` take booleans, and turns WITHIN GROUP into an argument.
+/// Completes open slices, lets `sum` and `avg` take booleans, orders `listagg`, and turns WITHIN GROUP into an argument.
 fn normalize(expr: &mut Expr) {
     let number = |text: &str| Expr::value(Value::Number(text.to_owned(), false));
     match expr {
@@ -142,11 +144,14 @@ fn normalize(expr: &mut Expr) {
                 }
             }
         }
-        Expr::Function(Function { name, args: FunctionArguments::List(list), within_group, .. }) => {
+        Expr::Function(Function { name, args: FunctionArguments::List(list), within_group, over, .. }) => {
             match (names::last(name).to_ascii_lowercase().as_str(), list.args.as_mut_slice(), within_group.as_slice()) {
                 ("sum" | "avg", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))], []) => {
                     let (op, right) = (BinaryOperator::Custom(AS_NUMBER.to_owned()), Box::new(number("0")));
                     *value = Expr::BinaryOp { left: Box::new(value.clone()), op, right };
+                }
+                ("listagg", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value)), _], []) if over.is_none() => {
+                    sort_by_value(&mut list.clauses, value);
                 }
                 ("mode", [], [key]) | ("percentile_disc", [_], [key]) if key.options.asc != Some(false) => {
                     list.args.insert(0, FunctionArg::Unnamed(FunctionArgExpr::Expr(within_group.remove(0).expr)));
@@ -154,6 +159,16 @@ fn normalize(expr: &mut Expr) {
                 _ => {}
             }
         }
+        _ => {}
+    }
+}
+
+/// A job sorts by value where no order is given, and among ties.
+fn sort_by_value(clauses: &mut Vec<FunctionArgumentClause>, value: &Expr) {
+    let key = OrderByExpr { expr: value.clone(), options: Default::default(), with_fill: None };
+    match clauses.as_mut_slice() {
+        [] => clauses.push(FunctionArgumentClause::OrderBy(vec![key])),
+        [FunctionArgumentClause::OrderBy(keys)] if keys.iter().all(|other| other.expr != *value) => keys.push(key),
         _ => {}
     }
 }
@@ -193,6 +208,9 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
         over.clone_from(&call.over);
         let both = |left, right| Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right });
         *filter = filter.take().into_iter().chain(call.filter.clone()).reduce(both);
+    }
+    if let ("listagg", [_, separator]) = (name.as_str(), arguments.as_slice()) {
+        return filled("array_to_string($1, $2)", &[&ours, separator], expr).map(Some);
     }
     if name == "list" || !template.starts_with("array_agg") {
         return Ok(Some(ours));

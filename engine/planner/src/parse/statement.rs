@@ -373,9 +373,9 @@ fn set(parser: &mut Parser<'_>, has_value: bool) -> Parsed<Set> {
     let none = Span { start: 0, end: 0 };
     let start = next_span(parser);
     if is_end(&parser.peek_token_ref().token) {
-        return Err(Diagnostic::new(Code::Syntax, "SET needs a key and a value")
+        return Err(Diagnostic::new(Code::Syntax, "listing the settings with SET is not supported")
             .at(last_span(parser))
-            .hint("write SET 'key' = 'value'")
+            .hint("to change one, write SET 'key' = 'value'")
             .into());
     }
     let key = options::key(parser)?;

@@ -3,15 +3,17 @@
 use sqlparser::ast::ObjectName;
 
 use crate::error::{Code, Diagnostic, Result};
-use crate::parse::ast::{ColumnDef, ColumnKind, CreateTable};
+use crate::parse::ast::{ColumnDef, ColumnKind, CreateSink, CreateTable, CreateView, StatementKind};
 use crate::parse::like::{Like, Strategy};
-use crate::parse::names;
 use crate::parse::table::COLUMNS_MAX;
+use crate::parse::{names, shorthand};
 
 /// The tables declared so far, without the options of their catalogs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Declarations {
     tables: Vec<(String, CreateTable)>,
+    /// Views, and tables that get their columns from a query: the name, and what it is.
+    queries: Vec<(String, &'static str)>,
     copied: Vec<String>,
 }
 
@@ -23,7 +25,23 @@ impl Declarations {
         }
     }
 
+    pub(super) fn add_query(&mut self, statement: &StatementKind) {
+        let (name, what) = match statement {
+            StatementKind::CreateView(view) if view.comment.as_deref() != Some(shorthand::STORED) => (&view.name, "a view"),
+            StatementKind::CreateView(CreateView { name, .. }) | StatementKind::CreateSink(CreateSink { name, .. }) => {
+                (name, "defined by a query")
+            }
+            _ => return,
+        };
+        if self.find_query(name).is_none() {
+            self.queries.push((names::last(name), what));
+        }
+    }
+
     pub(super) fn remove(&mut self, name: &ObjectName) {
+        if let Some(at) = self.find_query(name) {
+            self.queries.remove(at);
+        }
         if let Some(at) = self.find(name) {
             self.tables.remove(at);
         }
@@ -36,12 +54,20 @@ impl Declarations {
 
     pub(super) fn expand(&mut self, create: &mut CreateTable, like: &Like) -> Result<()> {
         let Some((name, base)) = self.find(&like.base).map(|at| &self.tables[at]) else {
-            return Err(Diagnostic::new(Code::UnknownTable, format!("table `{}` does not exist", names::last(&like.base)))
+            let error = match self.find_query(&like.base).map(|at| &self.queries[at]) {
+                Some((name, what)) => Diagnostic::new(Code::Unsupported, format!("LIKE cannot copy `{name}`: it is {what}")),
+                None => Diagnostic::new(Code::UnknownTable, format!("table `{}` does not exist", names::last(&like.base))),
+            };
+            return Err(error
                 .at(names::span(&like.base))
                 .hint("LIKE needs a table that an earlier statement declares with its columns"));
         };
         self.copied.push(name.clone());
         merge(create, base, like)
+    }
+
+    fn find_query(&self, name: &ObjectName) -> Option<usize> {
+        names::position(names::last_ident(name)?, self.queries.iter().map(|(known, _)| known.as_str()))
     }
 
     fn find(&self, name: &ObjectName) -> Option<usize> {

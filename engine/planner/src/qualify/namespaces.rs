@@ -83,6 +83,7 @@ impl Namespaces {
         references::visit(&mut statement.kind, self.mode, &mut |name, access| self.refer(name, access)).map_err(located)?;
         self.track_tables(&mut statement.kind).map_err(located)?;
         self.define(&mut statement.kind).map_err(located)?;
+        self.declarations.add_query(&statement.kind);
         Ok(Some(statement))
     }
 

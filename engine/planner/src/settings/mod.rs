@@ -1,5 +1,6 @@
 //! The settings accepted by `SET` and the manifest's `config`. One table of keys serves both validation and the reference.
 
+pub(crate) mod assignments;
 pub(crate) mod compilation;
 pub(crate) mod definition;
 pub(crate) mod edition;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::assignments::Assignments;
 use crate::connect::s3::add_setting;
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::ast::{Statement, StatementKind};
@@ -18,12 +19,14 @@ pub(crate) fn configured(config: &BTreeMap<String, String>) -> BTreeMap<String, 
 /// The settings of all tables of a job, wherever its `SET` statements are. A change midway is refused: it is meant for some
 /// tables only, and the others would go to the wrong service.
 pub(crate) fn of_job(config: &BTreeMap<String, String>, statements: &[Statement]) -> Result<BTreeMap<String, String>> {
-    let mut settings = BTreeMap::new();
+    let (mut settings, mut assignments) = (BTreeMap::new(), Assignments::default());
     for statement in statements {
         let before = settings.clone();
         match &statement.kind {
-            StatementKind::Set(set) => drop(add_setting(&mut settings, &set.key, &set.value)),
-            StatementKind::Reset(None) => settings.clear(),
+            StatementKind::Set(set) if add_setting(&mut settings, &set.key, &set.value).unwrap_or(false) => assignments.add(set),
+            StatementKind::Reset(one) => {
+                settings = configured(&assignments.reset(one.as_ref())?.into_iter().map(|set| (set.key, set.value)).collect());
+            }
             _ => {}
         }
         if let Some((key, _)) = before.iter().find(|(key, value)| settings.get(*key) != Some(value)) {

@@ -63,6 +63,12 @@ pub enum PlanRule {
     IfnullKeepsTypes,
     /// Under a time to live, keep the columns that tell changing rows apart.
     ExpiringRowIdentity,
+    /// Read a string literal as the array, BYTEA or exact DECIMAL that it stands for.
+    TypedLiterals,
+    /// Keep numbers as they are written in `json_value`, `json_query` and `parse_json`.
+    ExactJsonNumbers,
+    /// Evaluate a volatile computed column once, even if other computed columns read it.
+    ColumnsComputedOnce,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -91,6 +97,9 @@ const RULES: &[(&str, u32, &str)] = &[
     ("emit-by-row", 2, "hold a row and its retraction on the same core for EMIT AFTER WATERMARK"),
     ("ifnull-keeps-types", 2, "give ifnull, nvl and nvl2 the type of their values"),
     ("expiring-row-identity", 2, "under a time to live, keep the columns that tell changing rows apart"),
+    ("typed-literals", 2, "read a string literal as the array, BYTEA or exact DECIMAL that it stands for"),
+    ("exact-json-numbers", 2, "keep numbers as they are written in json_value, json_query and parse_json"),
+    ("columns-computed-once", 2, "evaluate a volatile computed column once, even if other computed columns read it"),
 ];
 
 /// The setting that selects a version.

@@ -199,7 +199,7 @@ fn most_calls_need_no_setting_in_jobs_or_queries() {
     calls.retain(|call| !call.needs_setting);
     check(&calls, &|query| run(&format!("{table} {query}")));
 
-    let only_in_jobs = ["CURRENT_WATERMARK", "CURRENT_DATABASE", "PRINTF", "LISTAGG", "FIRST_VALUE", "LAST_VALUE", "DESCRIPTOR"];
+    let only_in_jobs = ["CURRENT_WATERMARK", "CURRENT_DATABASE", "PRINTF", "FIRST_VALUE", "LAST_VALUE", "DESCRIPTOR"];
     calls.retain(|call| !only_in_jobs.contains(&call.function));
     let (_folder, table) = self::table("all_rows");
     let job = Planner::new().plan(&format!("{table} CREATE MATERIALIZED VIEW t AS SELECT * FROM all_rows")).unwrap();

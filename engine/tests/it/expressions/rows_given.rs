@@ -9,8 +9,8 @@ use serde::Serialize;
 use tempfile::TempDir;
 use tiderace_engine::Pipeline;
 use tiderace_engine::error::Code;
-use tiderace_engine::plan::Planner;
 use tiderace_engine::plan::batch::{BatchOptions, BatchSession, Reply};
+use tiderace_engine::plan::{Planner, PreviousJob};
 use tiderace_engine::runtime::{Job, JobOptions};
 
 /// In `t`, row 2 has no number in `s` and a zero in `j`; `u` has no partner for it. `timed` has the rows of `steps`.
@@ -54,7 +54,7 @@ fn sorted(lines: impl Iterator<Item = String>) -> String {
     lines.join(";")
 }
 
-fn in_job(sql: &str, cores: usize) -> Result<String, String> {
+pub(super) fn in_job(sql: &str, cores: usize) -> Result<String, String> {
     let plan = Planner::new().cores(cores).collect_results(true).plan(sql).map_err(|error| error.to_string())?;
     // One epoch: a row that passes a condition only until the other table is read would reach the expression.
     let options = JobOptions { cores, pin: false, interval_ms: 3_600_000, ..JobOptions::default() };
@@ -64,7 +64,7 @@ fn in_job(sql: &str, cores: usize) -> Result<String, String> {
     Ok(sorted(lines(&result.rows).enumerate().flat_map(copies)))
 }
 
-fn in_query(sql: &str) -> Result<String, String> {
+pub(super) fn in_query(sql: &str) -> Result<String, String> {
     let options = BatchOptions { cores: 1, memory_bytes: 256 << 20, home: None, stdin: None, config: Default::default() };
     let (mut session, mut rows) = (BatchSession::new(options).unwrap(), Vec::new());
     for statement in session.parse(sql).map_err(|error| error.to_string())? {
@@ -420,4 +420,85 @@ fn a_row_that_divides_by_a_missing_group_waits_for_it() {
     let never = start("SELECT x / # AS p FROM a", 1);
     assert_eq!(push(&never, "a", 6), "");
     assert_eq!(never.finish().unwrap_err().code, Code::DivisionByZero);
+}
+
+#[test]
+fn a_volatile_computed_column_has_one_value() {
+    let table = "CREATE FUNCTION twice(x DOUBLE) RETURNS DOUBLE RETURN x + x;
+        CREATE TABLE r (a AS id * 2, b AS random() + a, c AS twice(b), d AS -c, e AS b, p AS PROCTIME()) LIKE t;";
+    let cases = [
+        ("SELECT count(DISTINCT b - a), bool_and(c = 2 * b AND d = -c AND e = b), count(p) FROM r", "3,true,3"),
+        ("SELECT id FROM r WHERE d = -2 * e", "1;2;3"),
+    ];
+    let declared = |sql: &str| sql.replace("SELECT", &format!("{table} SELECT"));
+    check(&cases, |sql| in_job(&declared(sql), 2));
+    check(&cases, |sql| in_query(&declared(sql)));
+    check(&[(cases[1].0, "")], |sql| in_job(&format!("SET 'plan.version' = '1'; {}", declared(sql)), 1));
+}
+
+#[test]
+fn listagg_has_the_same_order_in_jobs_and_queries() {
+    let cases = [
+        (
+            "SELECT LISTAGG(s), listagg(DISTINCT k, '|'), listagg(s, '-') WITHIN GROUP (ORDER BY k DESC) FROM t",
+            "12,7,x,num|text,x-12-7",
+        ),
+        ("SELECT coalesce(listagg(nullif(s, 'x')) FILTER (WHERE id < 3 OR j = 9), 'none') FROM t GROUP BY k", "7;none"),
+        ("SELECT listagg(nullif(s, 'x'), '-') OVER (ORDER BY id) FROM t", "7;7;7-12"),
+        ("SELECT listagg(s, '-') OVER (ORDER BY id ROWS 1 PRECEDING) FROM t", "7;7-x;x-12"),
+    ];
+    check(&cases, |sql| in_job(sql, 2));
+    check(&cases, in_query);
+}
+
+#[test]
+fn queries_count_a_distinct_pair_once() {
+    let cases = [
+        ("SELECT covar_samp(DISTINCT t.id, t.j), covar_samp(t.id, t.j) FROM t, u", "0.5,0.4"),
+        ("SELECT covar_samp(DISTINCT t.id, t.j) FROM t, u GROUP BY t.k", ";1.0"),
+        ("SELECT covar_samp(DISTINCT t.id, t.j) OVER (ORDER BY t.id RANGE 1 PRECEDING) FROM t, u", ";;-1.0;-1.0;1.5;1.5"),
+    ];
+    check(&cases, in_query);
+}
+
+#[test]
+fn json_functions_keep_every_digit() {
+    let (calls, values): (Vec<&str>, Vec<&str>) = [
+        ("JSON_VALUE(d, '$.a' RETURNING DECIMAL(38, 0))", "123456789012345678901"),
+        ("JSON_VALUE(d, '$.z[1]' RETURNING DECIMAL(20, 9) ERROR ON ERROR)", "123456789.987654321"),
+        ("JSON_QUERY(d, '$.z')", "[10.50,123456789.987654321,-1E+999]"),
+        ("JSON_QUERY(d, '$.z[0]' WITH WRAPPER)", "[10.50]"),
+        ("JSON_QUERY(d, '$.z[0:2]' RETURNING ARRAY<STRING>)", "[10.50, 123456789.987654321]"),
+        ("PARSE_JSON(d)['a']", "123456789012345678901"),
+    ]
+    .into_iter()
+    .unzip();
+    let json = r#"'{"z": [10.50, 123456789.987654321, -1E+999], "a": 12345678901234567890' || id || '}'"#;
+    let query = format!("SELECT {} FROM (SELECT {json} AS d FROM t WHERE id = 1)", calls.join(", "));
+    let values = values.join(",");
+    let cases = [(query.as_str(), values.as_str())];
+    check(&cases, |sql| in_job(sql, 1));
+    check(&cases, |sql| in_job(&format!("SET 'sql.functions' = 'flink'; {sql}"), 1));
+    check(&cases, in_query);
+}
+
+#[test]
+fn plan_version_1_reads_json_as_serde_does() {
+    let whole = r#" {"é\"" : [10.50,-0, 1e2 ,123456789012345678901,true,null,{ },[]],"":"\ud83d\ude00\/\n\\","k":1,"k":"],"} "#;
+    let without_one = whole.char_indices().map(|(at, ch)| [&whole[..at], &whole[at + ch.len_utf8()..]].concat());
+    let nested = [127, 128].map(|levels| "[".repeat(levels) + &"]".repeat(levels));
+    let texts: Vec<String> = without_one.chain(nested).chain(["1e999", "7", ""].map(String::from)).collect();
+    let parsed = |text: &String| text.parse::<serde_json::Value>().map(|value| value.to_string()).unwrap_or_default();
+    let sql = format!("SET 'plan.version' = '1'; SELECT try_parse_json(d) FROM (VALUES ('{}')) v (d)", texts.join("'), ('"));
+    assert_eq!(in_job(&sql, 1).unwrap(), sorted(texts.iter().map(parsed)));
+}
+
+#[test]
+fn state_with_rounded_json_numbers_keeps_its_plan_version() {
+    let (_files, tables) = tables();
+    let sql = format!("{tables} SELECT json_value(s, '$') AS n, count(*) FROM t GROUP BY 1");
+    let previous = PreviousJob::new(Planner::new().setting("plan.version", "1"), &sql);
+    let resumed = Planner::new().diff(&sql, &previous).unwrap();
+    assert!(resumed.is_unchanged());
+    assert_eq!(resumed.plan.withheld_rules()[0].name(), "exact-json-numbers");
 }

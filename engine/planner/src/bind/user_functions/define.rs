@@ -15,7 +15,7 @@ use super::declared::{Declared, Header, Size, TABLE_PREFIX, is_assignable};
 use super::registry::Entry;
 use super::{external, inline};
 use crate::bind::context::Session;
-use crate::bind::{letter_case, table};
+use crate::bind::{letter_case, table, table_check};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::expr::unqualified;
@@ -136,6 +136,7 @@ fn is_built_in(session: &Session, header: &Header) -> bool {
 fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span) -> Result<Expr> {
     let located = |error| diagnose(&error, span);
     check_syntax(&header.name, written)?;
+    table_check::without_subqueries(written, "a function").map_err(located)?;
     scalar_calls::check(written, |name| session.get_function_meta(name).is_some()).map_err(located)?;
     let (mut syntax, schema) = (written.clone(), unqualified(&header.parameters).map_err(located)?);
     session.apply_semantics(&mut syntax).map_err(located)?;

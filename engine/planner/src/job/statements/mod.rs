@@ -39,6 +39,7 @@ use crate::parse::names;
 use crate::qualify::namespaces::Namespaces;
 use crate::qualify::{self, Qualified};
 use crate::runtime::Tuning;
+use crate::settings::assignments::Assignments;
 use crate::settings::compilation::Compilation;
 use crate::settings::edition::Edition;
 use crate::settings::functions::Semantics;
@@ -109,6 +110,7 @@ struct ScriptPlanner<'o> {
     hint_identity: String,
     catalog: Catalog,
     settings: Settings,
+    assignments: Assignments,
     /// Whether `SET` has chosen `checkpoint.interval`.
     is_interval_set: bool,
     tables: HashMap<String, PlannedTable>,
@@ -190,6 +192,7 @@ fn plan_script(
         hint_identity,
         catalog: Catalog::default(),
         settings,
+        assignments: Assignments::default(),
         is_interval_set: false,
         tables: HashMap::new(),
         sinks_of_own_columns: HashMap::new(),
@@ -345,16 +348,9 @@ impl ScriptPlanner<'_> {
                 Ok(())
             }
             StatementKind::Set(set) => {
-                self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                self.set(set)?;
+                self.assignments.add(set);
                 self.setting_notes.extend(flink::note(&set.key).map(|note| note.at(set.key_span)));
-                self.is_interval_set |= is_checkpoint_interval(&set.key);
-                tuning::set(&mut self.tuning, &set.key, &set.value);
-                self.session.semantics = self.session.semantics.after(&set.key, &set.value);
-                self.compilation = self.compilation.after(&set.key, &set.value);
-                if set.key.eq_ignore_ascii_case(version::SETTING) {
-                    self.version_setting = PlanVersion::parse(&set.value);
-                }
-                self.session.set_zone(self.settings.zone);
                 Ok(())
             }
             StatementKind::Reset(key) => self.reset(key.as_ref()),
@@ -389,26 +385,29 @@ impl ScriptPlanner<'_> {
         }
     }
 
-    fn reset(&mut self, key: Option<&ast::Set>) -> Result<()> {
-        let fresh = Settings::from_config(&self.options.config).map_err(|mut e| e.remove(0))?;
-        match key {
-            None => {
-                self.settings = fresh;
-                self.is_interval_set = false;
-                self.session.semantics = Semantics::configured(&self.options.config);
-                self.compilation = Compilation::configured(&self.options.config);
-                self.tuning = tuning::configured(&self.options.config);
-                self.version_setting = version::configured(&self.options.config);
-                self.session.set_zone(self.settings.zone);
-            }
-            Some(set) if flink::own_key(&set.key).is_none() => {}
-            Some(set) => {
-                return Err(Diagnostic::new(Code::Unsupported, "RESET of a single setting is not supported")
-                    .at(set.key_span)
-                    .hint("use SET with the default value"));
-            }
+    fn set(&mut self, set: &ast::Set) -> Result<()> {
+        self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+        self.is_interval_set |= is_checkpoint_interval(&set.key);
+        tuning::set(&mut self.tuning, &set.key, &set.value);
+        self.session.semantics = self.session.semantics.after(&set.key, &set.value);
+        self.compilation = self.compilation.after(&set.key, &set.value);
+        if set.key.eq_ignore_ascii_case(version::SETTING) {
+            self.version_setting = PlanVersion::parse(&set.value);
         }
+        self.session.set_zone(self.settings.zone);
         Ok(())
+    }
+
+    fn reset(&mut self, key: Option<&ast::Set>) -> Result<()> {
+        let remaining = self.assignments.reset(key)?;
+        self.settings = Settings::from_config(&self.options.config).map_err(|mut e| e.remove(0))?;
+        self.is_interval_set = false;
+        self.session.semantics = Semantics::configured(&self.options.config);
+        self.compilation = Compilation::configured(&self.options.config);
+        self.tuning = tuning::configured(&self.options.config);
+        self.version_setting = version::configured(&self.options.config);
+        self.session.set_zone(self.settings.zone);
+        remaining.iter().try_for_each(|set| self.set(set))
     }
 
     fn explain(&mut self, explain: &Explain) -> Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod changelog;
 mod composite;
+mod computed;
 pub(crate) mod declared_length;
 mod key_origins;
 pub(crate) mod keyed_sink;

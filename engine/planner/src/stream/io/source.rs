@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, DataFusionError, ScalarValue};
-use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
+use datafusion::common::{Column, DataFusionError, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, Operator};
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::{composite, upserts};
+use super::{composite, computed, upserts};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
-use crate::compile::{LogicalStep, compile, physical};
+use crate::compile::physical;
 use crate::connect::filesystem::FILE_RECORD;
 use crate::connect::{Connector, ConnectorSpec, ScanHints, SourceRef, TableSpec, UNCHANGED, UPSERT_KEY, memory};
 use crate::diagnostics::diagnose;
@@ -211,12 +211,15 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         .map(|done| done.data)
         .map_err(|e| diagnose(&e, span))
     };
+    let mut ahead = computed::volatile_inputs(planned, &wanted);
+    ahead.retain(|_| builder.uses(PlanRule::ColumnsComputedOnce));
     // Evaluate computed columns, then keep only the wanted ones.
     let exprs: Vec<Expr> = wanted
         .iter()
         .map(|at| {
             let name = planned.schema.field(*at).name();
-            Ok(match (&planned.computed[*at], planned.def.columns[*at].length) {
+            Ok(match (computed::definition(planned, *at, &ahead), planned.def.columns[*at].length) {
+                _ if ahead.contains(at) => cut(name),
                 (Some(expr), _) => with_cuts(expr.clone())?.alias(name),
                 (None, Some(length)) if builder.lengths == LengthPolicy::Error => {
                     of_source(cut(name), length, builder.lengths, &format!("{}.{name}", planned.def.name)).alias(name)
@@ -234,13 +237,8 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     let (chain, schema) = if is_identity {
         (None, source.schema())
     } else {
-        let fields = exprs
-            .iter()
-            .map(|e| e.to_field(base.as_ref()).map(|(_, f)| (None, f)))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| diagnose(&e, span))?;
-        let named = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| diagnose(&e, span))?;
-        let chain = compile(&base, &[LogicalStep::Project(exprs, Arc::new(named))]).map_err(|e| diagnose(&e, span))?;
+        let first = ahead.iter().map(|at| Ok(with_cuts(planned.volatile[at].clone())?.alias(planned.schema.field(*at).name())));
+        let chain = computed::chain(&base, first.collect::<Result<_>>()?, exprs).map_err(|e| diagnose(&e, span))?;
         let schema = chain.output().clone();
         (Some(chain), schema)
     };
@@ -274,10 +272,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     let changes = if source.is_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     info = info.changes(changes).detail(format!("columns {shown_columns}"));
     if chain.is_some() {
-        for (at, column) in wanted.iter().enumerate() {
-            if let Some(expr) = &planned.computed[*column] {
-                let own = own_names(&base);
-                info = info.detail(format!("{} AS {}", out.field(at).name(), spell(expr, Names { schema: &base, shown: &own })));
+        let own = own_names(&base);
+        for column in ahead.iter().chain(wanted.iter().filter(|column| !ahead.contains(column))) {
+            if let Some(expr) = computed::definition(planned, *column, &ahead) {
+                let name = planned.schema.field(*column).name();
+                info = info.detail(format!("{name} AS {}", spell(expr, Names { schema: &base, shown: &own })));
             }
         }
     }
@@ -332,11 +331,15 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
 
 /// The hidden columns that give a row's origin, with their metadata keys. Empty if the connector doesn't provide them.
 fn place_columns(spec: &ConnectorSpec) -> Vec<(FieldRef, &'static str)> {
+    let [file, line, record] = PLACE_COLUMNS;
+    let field = |name: &str, kind| Arc::new(Field::new(name, kind, true));
+    // A request cannot be looked up later, so a dead letter has the only copy of its record.
+    if spec.name == "webhook" {
+        return vec![(field(record, DataType::Utf8View), FILE_RECORD)];
+    }
     if !spec.metadata.iter().any(|(key, _)| *key == "file.line") {
         return Vec::new();
     }
-    let [file, line, record] = PLACE_COLUMNS;
-    let field = |name: &str, kind| Arc::new(Field::new(name, kind, true));
     vec![
         (field(file, DataType::Utf8View), "file.path"),
         (field(line, DataType::Int64), "file.line"),
