@@ -22,5 +22,6 @@ CREATE MATERIALIZED VIEW "Kinds" AS SELECT
   ARRAY[n, NULL] AS list,
   ARRAY[ARRAY[n], ARRAY[n, n]] AS lists,
   MAP['a', n] AS pairs,
-  named_struct('x', n) AS point
+  named_struct('x', n) AS point,
+  CAST('[' || CAST(n AS STRING) || ']' AS JSON) AS document
 FROM numbers WHERE n = 1;

@@ -52,9 +52,15 @@ ROLLBACK TO s
 SELECT current_setting('application_name')
 DECLARE c NO SCROLL CURSOR FOR SELECT x FROM generate_series(1, 5) AS t(x) ORDER BY x
 DECLARE h CURSOR WITH HOLD FOR SELECT count(*), upper('a;b') FROM generate_series(1, 5)
+FETCH 0 c
 FETCH 2 FROM c
+MOVE 0 c
 MOVE c
 FETCH ALL c
+FETCH 0 c
+DECLARE d CURSOR FOR SELECT x FROM generate_series(1, 5) AS t(x) ORDER BY x
+FETCH 2 d; FETCH 0 d
+FETCH d
 FETCH c
 COMMIT
 SHOW application_name
@@ -72,6 +78,17 @@ DISCARD ALL
 SHOW application_name
 SELECT current_user, current_schema, 'pg_catalog.x ${HOME}' AS kept, '\\x01ff'::bytea AS b
 SELEC 1
+"""
+
+LITERALS = r"""
+'{}'::text[], ' { a b , "c,}" ,NULL,"null",N\ULL,"",\"\ ,é} '::text[], '{2,NULL}'::int2[], ('{{1,2},{3,4}}'::int[][])[2][1]
+'{1.255}'::numeric(4,2)[], '{"2024-07-01 12:00"}'::timestamptz[], '{"\\x01"}'::bytea[], '{t,f}'::bool[], NULL::text::int[]
+'a' = ANY('{a,b}'::text[]), i = ANY('{1,02}'), i = ANY('{1,NULL}'), i <> ALL('{1}'), NULL = ANY('{}'), i <> ALL('{}')
+d IN ('1.251', '300'), d NOT IN ('1.251'), d BETWEEN '1.251' AND '3', '1.251' BETWEEN 0.5 AND d, d = ANY('{1.251}')
+nullif(d, '1.251'), CASE d WHEN '1.251' THEN 1 END, greatest(d, '1.251'), '1.251' IN (SELECT 1.25), d IN ('1.250')
+array_position(ARRAY[d], '1.251'), '1.251' = ANY(ARRAY[d] || d), i BETWEEN '1' AND '10', i IN ('02', '3'), nullif(i, '02')
+CAST('\x00 Ff' AS bytea), bytea 'a\000\\', b = '\x00ff', b IN ('a', '\x00ff'), nullif(b, '\x00ff'), b || '\x01'
+pg_typeof(i), pg_typeof(d), pg_typeof(ARRAY[b]), pg_typeof('{}'::json), pg_typeof('{}'::json::text)
 """
 
 
@@ -125,6 +142,25 @@ class Checks(unittest.TestCase):
             with self.subTest(sql):
                 self.assertEqual(outcome(self.ours, sql), outcome(self.oracle, sql))
 
+    def test_literals_take_the_type_of_their_place(self):
+        def values(connection, columns):
+            sql = rf"SELECT {columns} FROM (VALUES (2::int, 1.25, '\x00ff'::bytea)) t (i, d, b)"
+            result = connection.execute(sql).pgresult
+            return [result.get_value(0, n) for n in range(result.nfields)]
+
+        for columns in LITERALS.strip().splitlines():
+            with self.subTest(columns):
+                self.assertEqual(values(self.ours, columns), values(self.oracle, columns))
+        arrays = [f"'{text}'::text[]" for text in ("a", "{a,}", "{a}b", '{"a"b}', "{a,{b}}")]
+        for invalid in (*arrays, "i IN ('2.4')", r"'\x0'::bytea", r"'\400'::bytea"):
+            for connection in (self.ours, self.oracle):
+                with self.subTest(invalid):
+                    self.assertRaises(psycopg.DataError, values, connection, invalid)
+
+    def test_lists_that_the_client_writes_as_text(self):
+        sql = "SELECT id FROM items WHERE id = ANY(%s) OR name = ANY(%s) OR id = ANY(%s) ORDER BY 1"
+        self.assertEqual(psycopg.ClientCursor(self.ours).execute(sql, [[2], ["item 4", "x"], []]).fetchall(), [(2,), (4,)])
+
     def test_copy_escapes_alike(self):
         def copied(connection, options):
             query = """SELECT 'a\tb\\\n' AS "x,y", '' AS e, NULL AS n, '"' AS q"""
@@ -136,7 +172,7 @@ class Checks(unittest.TestCase):
 
     def test_types_that_postgresql_lacks(self):
         times = date(2024, 2, 29), datetime.fromisoformat("2024-02-29 12:00:00.5"), datetime(2024, 2, 29, 12, tzinfo=UTC)
-        expected = (1, 2**64 - 1, *times, [1, None], [[1], [1, 1]], {"a": 1}, {"x": 1}, timedelta(0))
+        expected = (1, 2**64 - 1, *times, [1, None], [[1], [1, 1]], {"a": 1}, {"x": 1}, [1], timedelta(0))
         for binary in (False, True):
             self.assertEqual(self.rows("SELECT *, clock - clock FROM kinds", binary=binary), [expected])
 

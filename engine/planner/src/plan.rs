@@ -24,6 +24,8 @@ pub use crate::user_functions::rust::{FunctionError, RustFunction, TableRows};
 pub mod served {
     pub use crate::batch::parameters::parameter_index;
     pub use crate::batch::served::{PlannedQuery, QueryPlanner, Resolve, query_error};
+    pub use crate::optimize::budget::Budget;
+    pub use crate::parse::literals::array_values;
 }
 
 /// Batch queries over the current contents of files and tables.

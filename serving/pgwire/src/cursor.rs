@@ -29,19 +29,32 @@ struct Batches {
     rows: Rows,
     /// The part of the last batch that wasn't asked for yet.
     rest: Option<RecordBatch>,
+    /// The rows that were returned last, unless the end came after them.
+    last: Option<RecordBatch>,
+    /// A row to return again.
+    repeated: Option<RecordBatch>,
 }
 
 impl Cursor {
     pub fn query(columns: Columns, rows: Rows, deadline: Instant) -> Self {
-        Self { columns, input: Input::Query(Lease::new(Batches { rows, rest: None }, deadline)) }
+        Self { columns, input: Input::Query(Lease::new(Batches::new(rows), deadline)) }
     }
 
     pub fn subscription(columns: Columns, rows: Rows) -> Self {
-        Self { columns, input: Input::Subscription(Batches { rows, rest: None }) }
+        Self { columns, input: Input::Subscription(Batches::new(rows)) }
     }
 
     pub fn is_subscription(&self) -> bool {
         matches!(self.input, Input::Subscription(_))
+    }
+
+    /// For `FETCH 0`: makes the current row the next one too, and returns how many rows that is. A subscription repeats no change.
+    pub fn repeat_row(&mut self) -> Result<usize> {
+        let Input::Query(lease) = &mut self.input else { return Ok(0) };
+        lease.with(|batches| {
+            batches.repeated = batches.last.as_ref().map(|last| last.slice(last.num_rows() - 1, 1));
+            usize::from(batches.repeated.is_some())
+        })
     }
 
     /// From one to `rows_max` rows, or `None` at the end. Cancel-safe.
@@ -55,7 +68,19 @@ impl Cursor {
 }
 
 impl Batches {
+    fn new(rows: Rows) -> Self {
+        Self { rows, rest: None, last: None, repeated: None }
+    }
+
     fn poll(&mut self, context: &mut std::task::Context<'_>, rows_max: usize) -> Poll<Result<Option<RecordBatch>>> {
+        self.last = self.repeated.take();
+        if self.last.is_none() {
+            self.last = std::task::ready!(self.advance(context, rows_max))?;
+        }
+        Poll::Ready(Ok(self.last.clone()))
+    }
+
+    fn advance(&mut self, context: &mut std::task::Context<'_>, rows_max: usize) -> Poll<Result<Option<RecordBatch>>> {
         loop {
             if let Some(batch) = self.rest.take().filter(|batch| batch.num_rows() > 0) {
                 let count = rows_max.min(BATCH_ROWS_MAX);

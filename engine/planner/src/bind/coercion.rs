@@ -21,6 +21,7 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::analyzer::type_coercion::{TypeCoercion, TypeCoercionRewriter};
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
+use super::text_literals;
 use crate::expr::column_at;
 use crate::expr::kept_names::keep_names;
 use crate::expr::number_types::{By, Side, arithmetic, compared, cut, float_of};
@@ -33,6 +34,8 @@ use crate::workarounds::row_casts;
 
 /// Functions that return or combine their arguments, which therefore need a common type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
+/// Functions that compare an argument with the elements of a list.
+const SEARCH: &[&str] = &["array_has", "array_position", "array_positions", "array_remove", "array_replace"];
 /// Name prefixes of functions that search for an argument in a list or insert it.
 const LIST_PREFIXES: &[&str] = &["array_", "list_", "flink_array_"];
 
@@ -178,6 +181,10 @@ impl Types<'_> {
             }
             other => {
                 let expr = other.map_children(|child| Ok(Transformed::yes(self.of(child)?.0)))?.data;
+                let expr = match self.with_typed_literals(expr)? {
+                    changed if changed.transformed => return self.of(changed.data),
+                    same => same.data,
+                };
                 let expr = self.together(self.length_of_list(expr)?)?;
                 let expr = TypeCoercionRewriter::new(self.schema).f_up(expr)?.data;
                 let expr = self.computed(self.rounding(expr)?)?;
@@ -185,6 +192,45 @@ impl Types<'_> {
                 Ok((expr, kind))
             }
         }
+    }
+
+    /// Types the string literals that `expr` casts to an array, passes to a function, or compares with a subquery.
+    fn with_typed_literals(&self, mut expr: Expr) -> Result<Transformed<Expr>> {
+        let is_try = matches!(expr, Expr::TryCast(_));
+        let is_changed = match &mut expr {
+            Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })
+                if matches!(field.data_type(), DataType::List(_))
+                    && text.get_type(self.schema)?.is_string()
+                    && self.rules.uses(PlanRule::TypedLiterals) =>
+            {
+                return text_literals::array(text, field, is_try).map(Transformed::yes);
+            }
+            Expr::InSubquery(within) => {
+                let kind = within.subquery.subquery.schema().field(0).data_type();
+                text_literals::adapt(std::slice::from_mut(&mut *within.expr), &[kind], self.rules)?
+            }
+            Expr::ScalarFunction(ScalarFunction { func, args }) if CHOOSE.contains(&func.name()) || SEARCH.contains(&func.name()) => {
+                let first = usize::from(func.name() == "nvl2").min(args.len());
+                let is_changed = self.adapt_literals(&mut args[first..])?;
+                if is_changed && func.name() == "nullif" {
+                    // The second argument is never returned, so its digits don't widen the result.
+                    let kind = args[0].get_type(self.schema)?;
+                    return Ok(Transformed::yes(Expr::Cast(Cast::new(Box::new(expr), kind))));
+                }
+                is_changed
+            }
+            _ => false,
+        };
+        Ok(Transformed::new_transformed(expr, is_changed))
+    }
+
+    /// Types string literals by the other `values`. Returns whether any changed.
+    fn adapt_literals(&self, values: &mut [Expr]) -> Result<bool> {
+        if !values.iter().filter_map(constant).any(|value| value.try_as_str().is_some()) {
+            return Ok(false);
+        }
+        let kinds = self.kinds(values)?;
+        text_literals::adapt(values, &kinds.iter().map(innermost).collect::<Vec<_>>(), self.rules)
     }
 
     /// `length` of an array counts its elements, not the characters of its text.
@@ -228,7 +274,13 @@ impl Types<'_> {
                 | Operator::IsNotDistinctFrom
         );
         let (left, right) = if is_comparison { exact_texts(left, right) } else { (left, right) };
-        let ((left, from), (right, right_from)) = (left, right);
+        let (mut operands, from, right_from) = ([left.0, right.0], left.1, right.1);
+        let joins_bytes = op == Operator::StringConcat && (from.is_binary() || right_from.is_binary());
+        let is_changed = (is_comparison || joins_bytes) && text_literals::adapt(&mut operands, &[&from, &right_from], self.rules)?;
+        let [left, right] = operands;
+        if is_changed {
+            return self.chain(joined(left, right));
+        }
         if let Some(types) = arithmetic(op, (&from, constant(&left)), (&right_from, constant(&right))) {
             let args = (converted(left, &from, &types.left), converted(right, &right_from, &types.right));
             let expr = match types.by {
@@ -362,7 +414,8 @@ impl Types<'_> {
     }
 
     /// Values that are compared with each other.
-    fn comparable(&self, exprs: Vec<Expr>) -> Result<Vec<Expr>> {
+    fn comparable(&self, mut exprs: Vec<Expr>) -> Result<Vec<Expr>> {
+        self.adapt_literals(&mut exprs)?;
         let kinds = self.kinds(&exprs)?;
         let sides: Vec<Side<'_>> = kinds.iter().zip(&exprs).map(|(kind, expr)| (kind, constant(expr))).collect();
         let Some(both) = compared(&sides) else { return self.of_one_kind(exprs) };

@@ -20,6 +20,7 @@ pub(crate) mod star_names;
 pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod table_check;
+pub(crate) mod text_literals;
 pub(crate) mod time;
 pub(crate) mod unnest;
 pub(crate) mod user_functions;

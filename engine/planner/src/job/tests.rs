@@ -244,6 +244,9 @@ const CORRECTIONS: &[(PlanRule, &str, &str)] = {
         (NullableTime, "SELECT id FROM (SELECT a.id, row_number() OVER (PARTITION BY a.id ORDER BY b.ts) AS rn
                         FROM t a LEFT JOIN t b ON a.id = b.j AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' HOUR) v WHERE rn = 1", "1;2;3"),
         (PlanRule::OrderByAlias, "SELECT -ID AS ID FROM t ORDER BY ID LIMIT 1", "-3"),
+        (PlanRule::TypedLiterals, "SELECT id FROM t WHERE s = ANY('{7,x}'::TEXT[])", "1;2"),
+        (PlanRule::TypedLiterals, "SELECT id FROM t WHERE d IN ('2.00400000000001', '2.4')", "3"),
+        (PlanRule::TypedLiterals, r"SELECT '\x00ff'::BYTEA AS b FROM t WHERE id = 1", "00ff"),
         (TotalsAwaitInput, "SELECT 6 / count(*) FROM t", "2"),
         (RetractedMetadata, "SELECT id, line FROM changes", "1,2"),
     ]

@@ -12,6 +12,7 @@ use super::format_date;
 use super::group_window::call;
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::names;
+use crate::parse::literals;
 use crate::parse::tokens::span_of;
 
 /// Rewrites an alternative spelling to its canonical form. Leaves other expressions unchanged.
@@ -33,10 +34,10 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
         }
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
             let list = right.as_ref().clone();
-            *expr = among(left, right, false).unwrap_or_else(|| call("array_has", TokenSpan::empty(), vec![list, *left.clone()]));
+            *expr = among(left, right, false)?.unwrap_or_else(|| call("array_has", TokenSpan::empty(), vec![list, *left.clone()]));
         }
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
-            if let Some(new) = among(left, right, true) {
+            if let Some(new) = among(left, right, true)? {
                 *expr = new;
             }
         }
@@ -96,15 +97,21 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
     Ok(())
 }
 
-/// `value = ANY(ARRAY[…])` is `value IN (…)`, whose values needn't have one type.
-fn among(value: &Expr, list: &Expr, negated: bool) -> Option<Expr> {
-    match list {
-        Expr::Nested(inner) => among(value, inner, negated),
-        Expr::Array(array) if !array.elem.is_empty() => {
-            Some(Expr::InList { expr: Box::new(value.clone()), list: array.elem.clone(), negated })
-        }
-        _ => None,
+/// `value = ANY(ARRAY[…])` and `value = ANY('{…}')` are `value IN (…)`, whose values needn't have one type.
+fn among(value: &Expr, array: &Expr, negated: bool) -> Result<Option<Expr>> {
+    let literal = |element: Option<String>| Expr::value(element.map_or(Value::Null, Value::SingleQuotedString));
+    let list = match (array, literals::string(array)) {
+        (Expr::Nested(inner), _) => return among(value, inner, negated),
+        (Expr::Array(array), _) if !array.elem.is_empty() => array.elem.clone(),
+        (_, Some(text)) => literals::array_values(&text)?.into_iter().map(literal).collect(),
+        _ => return Ok(None),
+    };
+    if list.is_empty() {
+        // The value stays, as it may be an aggregate or name an unknown column.
+        let constant = if negated { "(($1) IS NULL OR true)" } else { "(($1) IS NULL AND false)" };
+        return super::synonyms::filled(constant, &[value], value).map(Some);
     }
+    Ok(Some(Expr::InList { expr: Box::new(value.clone()), list, negated }))
 }
 
 /// An unquoted name and the arguments of a call without further clauses.

@@ -2,10 +2,11 @@
 //!
 //! DataFusion's arithmetic wraps, and some of its functions panic or allocate without bound. A job's expressions are compiled
 //! with checks ([`crate::compile::physical`]), but a query runs on DataFusion's plans, which lack them. So each call and each
-//! arithmetic expression becomes a function of the columns that it reads, which evaluates the compiled expression. An expression
-//! that reads columns of an outer query (a correlated subquery) isn't checked until DataFusion's planner has resolved the
-//! subquery.
+//! arithmetic expression becomes a function of the columns that it reads, which evaluates the compiled expression. Where an
+//! operand is a subquery or a random value, only the step above it is compiled. An expression that reads columns of an outer
+//! query is left to DataFusion's planner, except in a served query.
 
+use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -15,7 +16,6 @@ use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
@@ -25,6 +25,8 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::physical_plan::PhysicalExpr;
 
+use super::budget::Budget;
+use super::budget::metered::Meter;
 use crate::compile::physical;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
@@ -35,8 +37,25 @@ use crate::expr::marks::Mark;
 use crate::expr::short_circuit::short_circuited;
 
 /// The rule that puts compiled expressions into a query's plan. It runs last, once types and time zones are resolved.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CheckedExpressions;
+#[derive(Debug)]
+pub(crate) struct CheckedExpressions(pub Option<Arc<Budget>>);
+
+impl CheckedExpressions {
+    fn compile(&self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+        let budget = self.0.as_ref();
+        if !computes(&expr) {
+            return Ok(Transformed::no(expr));
+        }
+        budget.map_or(Ok(()), |budget| budget.check())?;
+        if is_of_columns(&expr)? {
+            return Ok(Transformed::new(CompiledExpression::instead_of(&expr, schema, budget)?, true, TreeNodeRecursion::Jump));
+        }
+        if Mark::of(&expr).is_some() || needs_time(&expr) || budget.is_none() && expr.contains_outer() {
+            return Ok(Transformed::no(expr));
+        }
+        CompiledExpression::instead_of_root(expr, schema, budget).map(Transformed::yes)
+    }
+}
 
 impl AnalyzerRule for CheckedExpressions {
     fn name(&self) -> &str {
@@ -52,13 +71,7 @@ impl AnalyzerRule for CheckedExpressions {
             let names = NamePreserver::new(&plan);
             let mut change = |expr: Expr| {
                 let expr = expr.transform_up(|expr| Ok(as_case(expr)))?.data;
-                expr.transform_down(|expr| {
-                    if !computes(&expr) || !is_of_columns(&expr)? {
-                        return Ok(Transformed::no(expr));
-                    }
-                    let call = CompiledExpression::instead_of(&expr, &schema)?;
-                    Ok(Transformed::new(call, true, TreeNodeRecursion::Jump))
-                })
+                expr.transform_down(|expr| self.compile(expr, &schema))
             };
             plan.map_expressions(|expr| keep_names(&names, expr, &mut change))
         })
@@ -78,7 +91,7 @@ pub(crate) fn guard_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
         let is_filter = matches!(node, LogicalPlan::Filter(_));
         let mut change = |expr: Expr| {
             let compiled = expr.transform_up(|part| match Mark::of(&part) {
-                Some(Mark::TrueIfError) => CompiledExpression::instead_of(&part, &schema).map(Transformed::yes),
+                Some(Mark::TrueIfError) => CompiledExpression::instead_of(&part, &schema, None).map(Transformed::yes),
                 _ => Ok(Transformed::no(part)),
             })?;
             compiled.transform_data(|expr| short_circuited(expr, &schema, is_filter))?.transform_data(|expr| {
@@ -151,6 +164,7 @@ struct CompiledExpression {
     columns: Arc<Schema>,
     field: FieldRef,
     is_partial: bool,
+    meter: Option<Arc<Meter>>,
     signature: Signature,
 }
 
@@ -170,7 +184,7 @@ pub(crate) fn uncompiled(expr: &Expr) -> Result<Expr> {
 }
 
 impl CompiledExpression {
-    fn instead_of(expr: &Expr, schema: &DFSchema) -> Result<Expr> {
+    fn instead_of(expr: &Expr, schema: &DFSchema, budget: Option<&Arc<Budget>>) -> Result<Expr> {
         let mut columns: Vec<Column> = expr.column_refs().into_iter().cloned().collect();
         columns.sort_by_cached_key(Column::flat_name);
         let mut fields = Vec::with_capacity(columns.len());
@@ -178,22 +192,57 @@ impl CompiledExpression {
             let (qualifier, field) = schema.qualified_field_from_column(column)?;
             fields.push((qualifier.cloned(), field.clone()));
         }
-        let read = DFSchema::new_with_metadata(fields, std::collections::HashMap::new())?;
-        let function = Self {
-            compiled: physical(&short_circuited(expr.clone(), &read, false)?.data, &read)?,
-            is_partial: Mark::of(expr).is_none() && is_partial(expr, &read),
+        let read = DFSchema::new_with_metadata(fields, HashMap::new())?;
+        Ok(Self::function(expr, &read, budget)?.call(columns.into_iter().map(Expr::Column).collect()))
+    }
+
+    /// Compiles only the last step of `expr`, as a function of its operands.
+    fn instead_of_root(expr: Expr, schema: &DFSchema, budget: Option<&Arc<Budget>>) -> Result<Expr> {
+        let (mut fields, mut operands) = (Vec::new(), Vec::new());
+        let root = expr.map_children(|operand| {
+            if !operand.any_column_refs() && is_of_columns(&operand)? {
+                return Ok(Transformed::no(operand));
+            }
+            let name = format!("operand{}", operands.len() + 1);
+            // A subquery without rows is NULL, whatever its column declares.
+            fields.push(operand.to_field(schema)?.1.as_ref().clone().with_name(&name).with_nullable(true));
+            operands.push(operand);
+            Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))))
+        })?;
+        Ok(Self::function(&root.data, &DFSchema::try_from(Schema::new(fields))?, budget)?.call(operands))
+    }
+
+    fn function(expr: &Expr, read: &DFSchema, budget: Option<&Arc<Budget>>) -> Result<ScalarUDF> {
+        let mut compiled = physical(&short_circuited(expr.clone(), read, false)?.data, read)?;
+        let meter = budget.map(|budget| Meter::new(budget, expr)).transpose()?;
+        if let Some(meter) = &meter {
+            compiled = meter.attach(compiled, read.as_arrow())?;
+        }
+        Ok(ScalarUDF::new_from_impl(Self {
+            compiled,
+            meter,
+            is_partial: Mark::of(expr).is_none() && is_partial(expr, read),
             // The planner may pass NULL for any column to test how NULLs propagate.
             columns: Arc::new(Schema::new(
                 read.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>(),
             )),
-            field: expr.to_field(&read)?.1,
-            signature: Signature::any(columns.len(), Volatility::Immutable),
+            field: expr.to_field(read)?.1,
+            signature: match read.fields().len() {
+                0 => Signature::nullary(Volatility::Immutable),
+                count => Signature::any(count, Volatility::Immutable),
+            },
             expr: expr.clone(),
-        };
-        let function =
-            if columns.is_empty() { Self { signature: Signature::nullary(Volatility::Immutable), ..function } } else { function };
-        let args = columns.into_iter().map(Expr::Column).collect();
-        Ok(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(ScalarUDF::new_from_impl(function)), args)))
+        }))
+    }
+
+    fn compute(&self, args: &[ColumnarValue], rows: usize) -> Result<ColumnarValue> {
+        let columns = args.iter().zip(self.columns.fields()).map(|(arg, field)| {
+            let column = arg.to_array(rows)?;
+            Ok(if column.data_type() == field.data_type() { column } else { cast(&column, field.data_type())? })
+        });
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        self.compiled.evaluate(&RecordBatch::try_new_with_options(self.columns.clone(), columns, &options)?)
     }
 }
 
@@ -232,14 +281,10 @@ impl ScalarUDFImpl for CompiledExpression {
         // A call whose arguments are all constants has one value for all rows.
         let is_constant = !args.args.is_empty() && args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant || args.args.is_empty() { 1 } else { args.number_rows };
-        let columns = args.args.iter().zip(self.columns.fields()).map(|(arg, field)| {
-            let column = arg.to_array(rows)?;
-            Ok(if column.data_type() == field.data_type() { column } else { cast(&column, field.data_type())? })
-        });
-        let columns = columns.collect::<Result<Vec<_>>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let batch = RecordBatch::try_new_with_options(self.columns.clone(), columns, &options)?;
-        let value = self.compiled.evaluate(&batch)?;
+        let value = match &self.meter {
+            Some(meter) => meter.evaluate(&args.args, rows, |args, rows| self.compute(args, rows))?.into(),
+            None => self.compute(&args.args, rows)?,
+        };
         if value.data_type() != *self.field.data_type() {
             return Err(external(Diagnostic::new(
                 Code::Internal,

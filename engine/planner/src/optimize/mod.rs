@@ -1,6 +1,7 @@
 //! Stage 4: rewrites of logical plans. [`passes`] lists them in their order.
 
 pub(crate) mod aggregate_calls;
+pub(crate) mod budget;
 pub(crate) mod checked_expressions;
 pub(crate) mod distinct_on;
 pub(crate) mod event_order;

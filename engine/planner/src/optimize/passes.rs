@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use sqlparser::ast::Query;
 
 use super::aggregate_calls::{fix_results, guard_filtered_arguments};
+use super::budget::{Budget, BudgetedRule, plan_size};
 use super::checked_expressions::{CheckedExpressions, guard_conditions};
 use super::partial_conditions::{guard_join_keys, unmarked};
 use super::query_time::Present;
@@ -22,7 +23,7 @@ use super::subquery::batch::BatchJoins;
 use super::{distinct_on, event_order, partial_keys, rules, select_after_limit, session_rows, subquery, time_join, window_rows};
 use crate::bind::context::Session;
 use crate::bind::large::stepwise;
-use crate::bind::{self, choice, field_names, letter_case, series, star_names, views};
+use crate::bind::{self, choice, field_names, letter_case, series, star_names, text_literals, views};
 use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
@@ -63,6 +64,7 @@ const PASSES: &[Step] = {
     use Step::{Pass, Syntax};
     &[
         Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
+        Syntax { name: "decode_bytea", phase: Functions, scope: Batch, run: |query, cx| text_literals::decode_bytea(query, &cx.rules()) },
         Syntax { name: "expand_aggregates", phase: Functions, scope: All, run: |query, _| aggregate_forms::expand(query).map_err(external) },
         Syntax { name: "expand_synonyms", phase: Functions, scope: All, run: expand_synonyms },
         Syntax { name: "find_user_functions", phase: Functions, scope: All, run: find_user_functions },
@@ -77,10 +79,10 @@ const PASSES: &[Step] = {
         Pass { name: "fix_current_time", phase: Analysis, scope: Batch, run: |plan, cx| Present.analyze(plan, cx.config) },
         Pass { name: "filter_before_partial_keys", phase: Analysis, scope: Batch, run: |plan, cx| partial_keys::filter_first(plan, &cx.rules()) },
         Pass { name: "correct_subqueries", phase: Analysis, scope: Batch, run: |plan, cx| BatchJoins.analyze(plan, cx.config) },
-        Pass { name: "check_arithmetic", phase: Analysis, scope: Batch, run: |plan, cx| CheckedExpressions.analyze(plan, cx.config) },
+        Pass { name: "check_arithmetic", phase: Analysis, scope: Batch, run: |plan, cx| CheckedExpressions(cx.budget()).analyze(plan, cx.config) },
         Pass { name: "expand_views", phase: Optimization, scope: Jobs, run: |plan, cx| views::expanded(plan, cx.config, cx.zone) },
         Pass { name: "guard_filtered_arguments", phase: Optimization, scope: All, run: |plan, cx| guard_filtered_arguments(plan, &cx.rules()) },
-        Pass { name: "fix_aggregate_results", phase: Optimization, scope: All, run: |plan, cx| fix_results(plan, cx.is_batch()) },
+        Pass { name: "fix_aggregate_results", phase: Optimization, scope: Jobs, run: |plan, _| fix_results(plan) },
         Pass { name: "lift_time_joins", phase: Optimization, scope: Jobs, run: |plan, _| time_join::lift(plan) },
         Pass { name: "order_first_and_last", phase: Optimization, scope: Jobs, run: |plan, cx| order_first_and_last(plan, &cx.rules()) },
         Pass { name: "filter_before_partial_keys", phase: Optimization, scope: Jobs, run: |plan, cx| partial_keys::filter_first(plan, &cx.rules()) },
@@ -121,6 +123,11 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     fn rules(&self) -> LogicalRules {
         LogicalRules::of(self.config)
+    }
+
+    /// Only a served query has one.
+    fn budget(&self) -> Option<Arc<Budget>> {
+        if let Target::Batch(state) = self.target { state.config().get_extension() } else { None }
     }
 
     fn is_batch(&self) -> bool {
@@ -178,6 +185,10 @@ impl Context<'_> {
                 && *phase == wanted
                 && self.includes(*scope)
             {
+                if let Some(budget) = self.budget() {
+                    budget.check()?;
+                    plan_size::check(&plan)?;
+                }
                 plan = run(plan, self)?;
                 self.trace.step(name, plan.display_indent());
             }
@@ -234,6 +245,10 @@ fn apply_rules(plan: LogicalPlan, cx: &Context<'_>) -> Result<LogicalPlan> {
         Target::Job { keeps_columns, .. } => (rules::for_streams(keeps_columns), &of_job),
         Target::Batch(state) => (Optimizer::new().rules, state),
     };
-    Optimizer::with_rules(unnest_keys::guarded(rules::exact(rules)))
+    let mut rules = unnest_keys::guarded(rules::exact(rules));
+    if let Some(budget) = cx.budget() {
+        rules = rules.into_iter().map(|rule| Arc::new(BudgetedRule(rule, budget.clone())) as _).collect();
+    }
+    Optimizer::with_rules(rules)
         .optimize(plan, config, |plan, rule| cx.trace.change(&format!("apply_rules: {}", rule.name()), plan.display_indent()))
 }

@@ -18,6 +18,7 @@ pub mod interval;
 pub(crate) mod json;
 pub(crate) mod keyword;
 pub(crate) mod like;
+pub(crate) mod literals;
 pub(crate) mod lookup_hint;
 pub(crate) mod marker;
 pub mod names;

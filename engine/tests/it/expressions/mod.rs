@@ -7,6 +7,7 @@ mod flink_functions;
 mod flink_notes;
 mod functions;
 mod kernels;
+mod literals;
 mod numbers;
 mod postgresql;
 mod rows_given;

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 
 use arrow::array::{Array, ArrayRef, AsArray, new_empty_array};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{DataFusionError, ScalarValue, exec_err};
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
@@ -29,6 +29,8 @@ enum Body {
     Number(fn(&Call<'_>) -> Option<i64>),
     Flag(fn(&Call<'_>) -> Option<bool>),
     List(fn(&Call<'_>) -> Option<Vec<String>>),
+    /// Reads only the type of its argument.
+    TypeName,
 }
 
 fn body(name: &str) -> Option<Body> {
@@ -51,6 +53,7 @@ fn body(name: &str) -> Option<Body> {
         "format_type" => {
             Body::Text(|call| Some(types::sql_name(&Type::from_oid(call.number(0)?)?, call.number(1).unwrap_or(-1))))
         }
+        "pg_typeof" => Body::TypeName,
         "to_regtype" => Body::Number(type_oid),
         "to_regclass" => Body::Number(|call| Some(call.relation(0)?.oid)),
         "regclassout" => Body::Text(|call| Some(quote_name(&call.relation(0)?.name))),
@@ -105,6 +108,7 @@ struct Call<'a> {
     catalog: &'a Catalog,
     relations: &'a [Relation],
     arguments: &'a [ArrayRef],
+    fields: &'a [FieldRef],
     row: usize,
 }
 
@@ -138,7 +142,7 @@ impl Call<'_> {
 impl Body {
     fn data_type(self) -> DataType {
         match self {
-            Self::Text(_) => DataType::Utf8View,
+            Self::Text(_) | Self::TypeName => DataType::Utf8View,
             Self::Number(_) => DataType::Int64,
             Self::Flag(_) => DataType::Boolean,
             Self::List(_) => DataType::new_list(DataType::Utf8View, true),
@@ -152,6 +156,7 @@ impl Body {
         };
         match self {
             Self::Text(body) => ScalarValue::Utf8View(body(call)),
+            Self::TypeName => ScalarValue::Utf8View(call.fields.first().map(|field| types::sql_name(&types::of_field(field), -1))),
             Self::Number(body) => ScalarValue::Int64(body(call)),
             Self::Flag(body) => ScalarValue::Boolean(body(call)),
             Self::List(body) => body(call).map_or_else(|| ScalarValue::new_null_list(DataType::Utf8View, true, 1), list),
@@ -185,16 +190,16 @@ impl ScalarUDFImpl for Function {
             return Ok(new_empty_array(&self.body.data_type()).into());
         }
         let mut arguments = Vec::new();
-        for argument in &input.args {
+        for argument in input.args.iter().filter(|_| !matches!(self.body, Body::TypeName)) {
             let texts = cast(&argument.to_array(input.number_rows)?, &DataType::Utf8View)?;
             if texts.as_string_view().iter().flatten().any(|text| text.len() > ARGUMENT_BYTES_MAX) {
                 return exec_err!("an argument of {} is longer than {ARGUMENT_BYTES_MAX} bytes", self.name);
             }
             arguments.push(texts);
         }
-        let (catalog, relations) = (&self.catalog, &Relation::all(&self.catalog));
+        let (catalog, relations, fields) = (&self.catalog, &Relation::all(&self.catalog), &input.arg_fields);
         let values =
-            (0..input.number_rows).map(|row| self.body.evaluate(&Call { catalog, relations, arguments: &arguments, row }));
+            (0..input.number_rows).map(|row| self.body.evaluate(&Call { catalog, relations, arguments: &arguments, fields, row }));
         Ok(ScalarValue::iter_to_array(values)?.into())
     }
 }

@@ -110,7 +110,7 @@ impl Session<'_> {
         if fetch.timeout.is_some() && !cursor.is_subscription() {
             return Err(Error::unsupported("TIMEOUT for the cursor of a query").hint("set statement_timeout"));
         }
-        let left = fetch.count - statement.fetched;
+        let left = if fetch.count == 0 { cursor.repeat_row()? } else { fetch.count - statement.fetched };
         let part = rows_max.filter(|rows| *rows < left && !fetch.skips);
         let (output, tag) = if fetch.skips { (Output::Nothing, "MOVE") } else { (Output::Rows, "FETCH") };
         let transfer =

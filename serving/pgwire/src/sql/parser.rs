@@ -153,7 +153,7 @@ impl<'a> Parser<'a> {
     fn fetch(&mut self) -> Result<Fetch> {
         let skips = !self.take("fetch") && self.take("move");
         self.take("forward|next");
-        if self.is_at("prior first last absolute relative backward - 0") {
+        if self.is_at("prior first last absolute relative backward -") {
             return Err(Error::unsupported(format!("FETCH {}", self.keyword())).hint("a cursor only moves forward"));
         }
         let number = self.0.first().and_then(|token| if token.is("all") { Some(usize::MAX) } else { token.text.parse().ok() });

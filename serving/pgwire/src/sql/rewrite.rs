@@ -1,7 +1,7 @@
 //! Rewrites the parts of PostgreSQL's SQL that clients send and the planner lacks.
 //!
 //! In a rule, tokens are separated by blanks. `$name` matches a possibly qualified name, `$text` a string or a parameter,
-//! `$hex` a string such as `'\x01'`, and `$rest` everything up to the closing bracket. `$` in the replacement is that match.
+//! and `$rest` everything up to the closing bracket. `$` in the replacement is that match.
 
 use super::empty_catalogs;
 use super::tokens::{Token, group, text};
@@ -12,6 +12,8 @@ type Rule = (&'static str, &'static str);
 const SCHEMA: &[Rule] = &[("pg_catalog .", "")];
 
 const SYNTAX: &[Rule] = &[
+    // psql puts a name in lower case, but views keep their spelling.
+    ("c . relname operator ( ~ )", "c.relname ~*"),
     ("operator ( $rest )", "$"),
     // Text is always compared by its bytes.
     ("collate default", ""),
@@ -21,7 +23,6 @@ const SYNTAX: &[Rule] = &[
     ("$name :: regclass", "regclassout ( $ )"),
     ("$text :: regtype", "to_regtype ( $ )"),
     ("$name :: regtype", "format_type ( $ )"),
-    ("$hex :: bytea", "decode ( substr ( $ , 3 ) , 'hex' )"),
     (":: oid", ":: BIGINT"),
     (":: name", ":: TEXT"),
     // Quoted, as the parser accepts no parentheses after these keywords.
@@ -102,7 +103,6 @@ fn match_start<'t, 'a>(pattern: &str, tokens: &'t [Token<'a>]) -> Option<(usize,
         match word {
             "$rest" => (captured, rest) = rest.split_at(group(rest).len()),
             "$text" if first.text.starts_with(['\'', '$']) => (captured, rest) = rest.split_at(1),
-            "$hex" if first.text.starts_with(r"'\x") => (captured, rest) = rest.split_at(1),
             "$name" if first.is_name() => (captured, rest) = rest.split_at_checked(if rest.get(1)?.is(".") { 3 } else { 1 })?,
             _ if first.is(word) => rest = &rest[1..],
             _ => return None,

@@ -11,6 +11,7 @@ use pgwire::api::Type;
 use tiderace_base::time::Zone;
 use tiderace_base::types::UTC;
 use tiderace_connect::format::scalar::parse_decimal;
+use tiderace_planner::plan::served::array_values;
 
 use super::time::{self, DAY_US, EPOCH_DAYS, EPOCH_US};
 use super::{numeric, types};
@@ -157,32 +158,7 @@ fn binary_items(bytes: &[u8], element: &Type) -> Option<Vec<Item>> {
     items.collect::<Option<_>>().filter(|_| rest.is_empty())
 }
 
-/// Splits `{a,"b c",NULL}`.
 fn text_items(text: &[u8]) -> Option<Vec<Item>> {
-    let mut rest = text.trim_ascii().strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii();
-    let mut items = Vec::new();
-    while !rest.is_empty() {
-        if !items.is_empty() {
-            rest = rest.trim_ascii().strip_prefix(b",")?.trim_ascii();
-        }
-        items.push(text_item(&mut rest)?);
-    }
-    Some(items)
-}
-
-fn text_item(rest: &mut &[u8]) -> Option<Item> {
-    if !rest.starts_with(b"\"") {
-        let length = rest.iter().take_while(|byte| !b",{}\"\\".contains(byte)).count();
-        let word = rest.split_off(..length)?.trim_ascii();
-        return (!word.is_empty()).then(|| (!word.eq_ignore_ascii_case(b"null")).then(|| word.to_vec()));
-    }
-    rest.advance(1);
-    let mut item = Vec::new();
-    loop {
-        match *rest.split_off_first()? {
-            b'"' => return Some(Some(item)),
-            b'\\' => item.push(*rest.split_off_first()?),
-            byte => item.push(byte),
-        }
-    }
+    let values = array_values(str::from_utf8(text).ok()?).ok()?;
+    Some(values.into_iter().map(|value| value.map(String::into_bytes)).collect())
 }

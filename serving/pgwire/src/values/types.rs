@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use pgwire::api::Type;
-use tiderace_base::types::{timestamp, timestamp_ltz};
+use tiderace_base::types::{JSON, TYPE_METADATA, timestamp, timestamp_ltz};
 use tiderace_connect::format::columns::is_json;
 
 use crate::error::Result;
@@ -63,7 +63,7 @@ pub(crate) fn length(pg_type: &Type) -> i16 {
 
 pub(crate) fn of_field(field: &Field) -> Type {
     match of_data_type(field.data_type()) {
-        Type::TEXT if is_json(field) => Type::JSON,
+        Type::TEXT if is_json(field) || field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) => Type::JSON,
         other => other,
     }
 }

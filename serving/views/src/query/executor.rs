@@ -13,7 +13,7 @@ use futures::{StreamExt, TryStreamExt};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_planner::plan::batch::BatchSession;
-use tiderace_planner::plan::served::QueryPlanner;
+use tiderace_planner::plan::served::{Budget, QueryPlanner};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
@@ -75,8 +75,10 @@ impl Executor {
         task.await.map_err(panicked)?
     }
 
-    /// Drives `rows` on the query threads, one batch ahead of the reader.
-    pub fn run(self: Arc<Self>, mut rows: Rows) -> Rows {
+    /// Drives the rows of `start` on the query threads, one batch ahead of the reader.
+    pub fn run(self: Arc<Self>, start: impl FnOnce(Arc<Budget>) -> Rows) -> Rows {
+        let budget = CancelOnDrop(Arc::new(Budget::new(&self.environment.memory_pool)));
+        let mut rows = start(budget.0.clone());
         let (sender, mut receiver) = mpsc::channel(1);
         let _runtime = self.handle.enter();
         let task = SpawnedTask::spawn(async move {
@@ -89,7 +91,7 @@ impl Executor {
         });
         let executor = self.clone();
         let failure = stream::once(async move {
-            let _keeps_threads = executor;
+            let _keeps_running = (executor, budget);
             stream::iter(task.await.map_err(panicked).flatten().err().map(Err))
         });
         stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok).chain(failure.flatten()).boxed()
@@ -105,6 +107,15 @@ impl Executor {
 impl Drop for Executor {
     fn drop(&mut self) {
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Aborting a task doesn't stop the optimizer or a long batch.
+struct CancelOnDrop(Arc<Budget>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
     }
 }
 

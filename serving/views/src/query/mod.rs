@@ -1,13 +1,14 @@
 //! Read-only queries over a snapshot.
 
+mod admission;
 mod conditions;
+mod demand;
 mod executor;
 mod lookup;
 mod reader;
 mod scope;
 mod statement;
 mod table;
-mod window_memory;
 
 pub(crate) use executor::Executor;
 pub use executor::Rows;

@@ -9,11 +9,11 @@ use datafusion::physical_plan::execute_stream;
 use futures::{StreamExt, TryStreamExt, stream};
 use tiderace_base::batch::rows_bytes;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_planner::plan::served::{PlannedQuery, QueryPlanner, query_error};
+use tiderace_planner::plan::served::{Budget, PlannedQuery, QueryPlanner, query_error};
 
+use super::admission::guard_inputs;
 use super::lookup::Lookup;
 use super::scope::resolve;
-use super::window_memory::charge_windows;
 use super::{Executor, Rows, Scope};
 use crate::store::order::conform;
 use crate::store::{Snapshot, Store};
@@ -89,18 +89,18 @@ impl Statement {
         };
         let rows = match self.0.lookup.as_ref().and_then(|lookup| lookup.reader(snapshot, &values)) {
             Some(reader) => reader.into_stream(usize::MAX),
-            None => self.0.executor.clone().run(stream::once(self.clone().start(snapshot.clone(), values)).try_flatten().boxed()),
+            None => self.0.executor.clone().run(|budget| stream::once(self.clone().start(snapshot.clone(), values, budget)).try_flatten().boxed()),
         };
         let schema = self.0.schema.clone();
         rows.map(move |batch| batch.and_then(|batch| conform(&schema, batch.columns().iter(), batch.num_rows()))).boxed()
     }
 
-    async fn start(self, snapshot: Snapshot, values: Vec<ScalarValue>) -> Result<Rows> {
-        let prepared = self.0.clone();
-        let optimize = move || prepared.planner.executable(&prepared.query, &values, Arc::new(snapshot));
+    async fn start(self, snapshot: Snapshot, values: Vec<ScalarValue>, budget: Arc<Budget>) -> Result<Rows> {
+        let (prepared, shared) = (self.0.clone(), budget.clone());
+        let optimize = move || prepared.planner.executable(&prepared.query, &values, Arc::new(snapshot), shared);
         let (plan, context) = self.0.executor.plan(optimize).await?;
         let unsent = MemoryConsumer::new("result").register(context.memory_pool());
-        let batches = charge_windows(plan).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
+        let batches = guard_inputs(plan, &budget).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
         let batches = batches.map(move |batch| batch.and_then(|batch| unsent.try_resize(rows_bytes(&batch)).map(|()| batch)));
         Ok(batches.map_err(|error| query_error(&error)).boxed())
     }

@@ -59,6 +59,7 @@ fn psql_describes_the_job() {
         (r"\dt", ""),
         (r"\d+ items", "\"items_pkey\" PRIMARY KEY, btree (id)\n    \"items_by_name\" btree (name, price)"),
         (r"\d items_by_name", "name|text|yes|name\nprice|numeric(10,2)|"),
+        (r"\d Kinds", "document|json|"),
         (r"\di", "public|items_by_name|index|tiderace|items\n"),
         (r"\l", "job|tiderace|UTF8|"),
         (r"\dn", "public|tiderace\n(1 row)"),
@@ -127,6 +128,8 @@ fn a_client_can_only_read_and_stays_within_its_limits() {
     check_refusals(&mut client);
     assert!(!folder.path().join("out.csv").exists());
     check_statement_limits(&mut client);
+    check_large_values(&mut client);
+    check_large_plans(&mut client);
     check_session_limits(client);
     check_connection_limit(&job);
 
@@ -160,6 +163,46 @@ fn check_statement_limits(client: &mut Client) {
     assert_fails(client, &format!("SELECT '{}'", "x".repeat(300_000)), "54000 TR-6003");
     for (part, count) in [("(", 50), ("+1", 200), (" OR true", 3000), (" UNION SELECT 1,1", 3000)] {
         assert_fails(client, &format!("SELECT 1{}", part.repeat(count)), "54001 TR-6003");
+    }
+}
+
+/// Each of the refused queries would allocate at least several times the serving memory.
+fn check_large_values(client: &mut Client) {
+    for sql in [
+        "SELECT a, unnest(a) FROM (SELECT range(10000) AS a)",
+        "SELECT array_agg(name) OVER () FROM items",
+        "SELECT id, range(50000) FROM items",
+        "SELECT id, (SELECT range(count(*) * 20) FROM items) FROM items",
+        "SELECT id, a FROM items, (SELECT range(count(*) * 20) AS a FROM items)",
+        "SELECT name || (SELECT repeat(max(name), 50000) FROM items) FROM items",
+    ] {
+        assert_fails(client, sql, "53000 TR-6003");
+    }
+    let random_size = client.query("SELECT repeat('x', 300000000 + CAST(random() AS INT))");
+    assert!(random_size.is_err_and(|error| error.contains("TR-2000")));
+    for (sql, expected) in [
+        ("SELECT sum(octet_length(name || repeat('x', 10000))) FROM items WHERE id > 1000", "20018000"),
+        ("SELECT count(DISTINCT substr(name || (SELECT repeat('x', 10000)), 1, 20)) FROM items", "3000"),
+        ("SELECT max(cardinality(a)) FROM (SELECT array_agg(name) OVER (PARTITION BY id / 10) AS a FROM items)", "10"),
+        ("SELECT max(cardinality(a)) FROM (SELECT array_agg(name) OVER (ORDER BY id ROWS 2 PRECEDING) AS a FROM items)", "3"),
+        ("SELECT max(id) FROM items GROUP BY id / 5000 ORDER BY 1 DESC LIMIT 100000000000", "3000"),
+    ] {
+        assert_eq!(client.query(sql).unwrap(), [expected], "{sql}");
+    }
+}
+
+fn check_large_plans(client: &mut Client) {
+    let nested = |form: &str, start: &str| (0..18).fold(start.to_owned(), |inner, _| form.replace('@', &inner));
+    for sql in [
+        format!("SELECT {} FROM items", nested("coalesce(@, id)", "id")),
+        format!("SELECT {} FROM items", nested("(@ BETWEEN false AND true)", "(id > 1)")),
+        format!("SELECT 1 FROM {}", nested("(SELECT *, * FROM @)", "items")),
+        format!("SELECT 1 FROM {}", nested("(SELECT row(id, id) AS id FROM @)", "items")),
+        format!("SELECT 1 FROM items GROUP BY CUBE ({})", nested("@, id", "name")),
+        "SELECT approx_percentile_cont(id, 0.5, 1000000000) FROM items".to_owned(),
+        "SELECT * FROM generate_series(1, length(repeat('x', 300000000)))".to_owned(),
+    ] {
+        assert_fails(client, &sql, "53000 TR-6003");
     }
 }
 

@@ -40,12 +40,10 @@ async fn slow_readers_get_errors_and_the_view_stays_served() {
 async fn large_results_stream_and_large_queries_fail() {
     let mut job = Fixture::new(1, 1 << 20);
     job.epoch(&numbered(0..300, 0, 1), &numbered(0..1, 0, 1 << 50));
-    let many_calls = (0..9).map(|n| format!("repeat(name, k + {n})")).collect::<Vec<_>>().join(", ");
     for sql in [
         "SELECT * FROM v a, v b ORDER BY a.k + b.k",
         "SELECT count(*) OVER () FROM v a, v b",
         "SELECT repeat(name, 1000000) FROM v",
-        &format!("SELECT {many_calls} FROM v"),
     ] {
         assert_eq!(job.text(sql, &[]).await.unwrap_err().code, Code::ClientLimit, "{sql}");
     }

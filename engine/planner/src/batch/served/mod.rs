@@ -1,5 +1,8 @@
 //! Plans a client's query over the tables that a server provides. The session has no files, connectors, settings or variables.
 
+mod expansion;
+mod json_casts;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -7,11 +10,10 @@ use arrow::datatypes::DataType;
 use datafusion::catalog::{
     CatalogProvider, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider, TableProvider,
 };
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, ScalarValue, TableReference};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, SessionState, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
+use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sqlparser::ast::{Ident, ObjectNamePart, Query, TableFactor};
@@ -25,17 +27,14 @@ use crate::diagnostics::diagnose;
 use crate::diagnostics::written_names::as_written;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::normalize::{numbers, rewrite, size};
+use crate::optimize::budget::{Budget, plan_size};
 use crate::parse::ast::{Emit, StatementKind, StreamQuery};
 use crate::parse::{names, script};
 use crate::settings::version::PlanVersion;
 use crate::time::Zone;
 
-/// Planning can't be canceled, so a client's query must be far smaller than a job's.
+/// Resolving names can't be canceled, so a client's query must be far smaller than a job's.
 const STEPS_MAX: usize = 500;
-/// Functions with an argument that sets the size of their result.
-const SIZED_FUNCTIONS: [&str; 7] = ["repeat", "lpad", "rpad", "array_repeat", "array_resize", "range", "generate_series"];
-const SMALL_SIZE_MAX: u64 = 100;
-const LARGE_VALUES_MAX: usize = 8;
 
 /// Finds a table by the parts of its name.
 pub type Resolve<'a> = dyn FnMut(&[Ident]) -> Result<Arc<dyn TableProvider>> + 'a;
@@ -74,6 +73,8 @@ impl QueryPlanner {
         let mut state = session_state(Some(environment), zone, PlanVersion::NEWEST).map_err(Diagnostic::internal)?;
         // Nothing spills, so sorts needn't reserve memory for it.
         *state.config_mut() = state.config().clone().with_batch_size(batch_rows).with_sort_spill_reservation_bytes(0);
+        // It allocates for the whole LIMIT at once.
+        state.config_mut().options_mut().optimizer.enable_topk_aggregation = false;
         Ok(Self { state, zone })
     }
 
@@ -121,20 +122,12 @@ impl QueryPlanner {
         query: &PlannedQuery,
         values: &[ScalarValue],
         extension: Arc<T>,
+        budget: Arc<Budget>,
     ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
         let mut state = self.state.clone();
         state.config_mut().set_extension(extension);
+        state.config_mut().set_extension(budget);
         let plan = parameters::bind(query.plan.clone(), values).map_err(|error| query_error(&error))?;
-        match large_values(&plan).map_err(Diagnostic::internal)? {
-            0 => {}
-            // The memory pool doesn't see what expressions allocate for a batch.
-            1..=LARGE_VALUES_MAX => *state.config_mut() = state.config().clone().with_batch_size(1),
-            _ => {
-                let message = format!("the query has more than {LARGE_VALUES_MAX} calls that may build very large values");
-                return Err(Diagnostic::new(Code::ClientLimit, message)
-                    .hint(format!("call {} with constant sizes up to {SMALL_SIZE_MAX}", SIZED_FUNCTIONS.join(", "))));
-            }
-        }
         let context = SessionContext::new_with_state(state);
         let plan = runtime()?.block_on(async {
             let plan = optimized(&context, self.zone, plan)?;
@@ -159,36 +152,17 @@ impl QueryPlanner {
         let runtime = runtime()?;
         parameters::declare(&mut query, types, context);
         rewrite_functions(context, self.zone, &mut query).map_err(failed)?;
+        expansion::check(&query, context)?;
         let schema_of =
             |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
         scopes::rewrite(&mut query, &schema_of, &|name| context.udaf(name).is_ok());
         let plan = logical(&runtime, context, self.zone, query).map_err(failed)?;
+        plan_size::check(&plan).map_err(failed)?;
         // `SELECT … INTO` and `WITH … INSERT` parse as queries.
         let reads_only = datafusion::prelude::SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
         reads_only.with_allow_statements(false).verify_plan(&plan).map_err(|_| not_a_query())?;
-        Ok(plan)
+        json_casts::unmark(plan).map_err(failed)
     }
-}
-
-/// Counts the calls of [`SIZED_FUNCTIONS`] whose result is not known to be small.
-fn large_values(plan: &LogicalPlan) -> Result<usize, DataFusionError> {
-    let is_small = |(at, argument): (usize, &Expr)| match argument.as_literal() {
-        Some(ScalarValue::Int64(Some(size))) => size.unsigned_abs() <= SMALL_SIZE_MAX,
-        Some(value) => at != 1 && value.data_type().is_string(),
-        None => false,
-    };
-    let mut count = 0;
-    let mut visit = |expr: &Expr| {
-        if let Expr::ScalarFunction(call) = expr
-            && SIZED_FUNCTIONS.contains(&call.name())
-        {
-            // The length of a padded text doesn't depend on the text.
-            count += usize::from(!call.args.iter().enumerate().skip(usize::from(call.name().ends_with("pad"))).all(is_small));
-        }
-        Ok(TreeNodeRecursion::Continue)
-    };
-    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut visit)))?;
-    Ok(count)
 }
 
 /// Translates an error of a running query.
@@ -196,7 +170,7 @@ fn large_values(plan: &LogicalPlan) -> Result<usize, DataFusionError> {
 pub fn query_error(error: &DataFusionError) -> Diagnostic {
     if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
         return Diagnostic::new(Code::ClientLimit, "the query needs more memory than is available for queries")
-            .hint("sort, group or join fewer rows, or give serving more memory");
+            .hint("sort, group or join fewer rows, compute smaller values, or give serving more memory");
     }
     to_diagnostic(error, 0)
 }

@@ -1,0 +1,212 @@
+//! Charges the values that an expression builds to its query's [`Budget`]. Large ones are computed a few rows at a time.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::compute::concat;
+use arrow::datatypes::{FieldRef, Schema};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::utils::{SingleRowListArrayBuilder, take_function_args};
+use datafusion::common::{Result, ScalarValue, resources_err};
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::logical_expr::{ColumnarValue, Expr};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_plan::PhysicalExpr;
+use tiderace_base::batch::values_bytes;
+
+use super::Budget;
+
+/// The limit on the intermediate values of several rows. Those of a single row may use the whole pool.
+const SLICE_BYTES_MAX: usize = 1 << 20;
+/// A constant count or length up to this keeps the results of a slice small.
+const GROWTH_MAX: usize = 32;
+
+/// For a function whose result can be far larger than its arguments, the first argument that sets its size.
+pub(crate) fn first_size_argument(function: &str) -> Option<usize> {
+    match function {
+        "range" | "generate_series" | "format_string" => Some(0),
+        "repeat" | "lpad" | "rpad" | "fixed_point" | "array_repeat" | "array_resize" | "array_to_string" => Some(1),
+        "replace" | "flink_replace" | "regexp_replace" | "array_replace" | "array_replace_n" => Some(2),
+        _ => None,
+    }
+}
+
+/// Whether one call over many rows could take too much memory or time.
+fn needs_single_rows(expr: &Expr) -> bool {
+    let Expr::ScalarFunction(call) = expr else { return false };
+    let is_small = |argument: &Expr| match argument {
+        Expr::Cast(cast) => cast.field.data_type().is_string() && is_small_constant(&cast.expr),
+        other => is_small_constant(other),
+    };
+    call.name() == "levenshtein" || first_size_argument(call.name()).is_some_and(|at| !call.args.iter().skip(at).all(is_small))
+}
+
+fn is_small_constant(expr: &Expr) -> bool {
+    match expr.as_literal() {
+        Some(ScalarValue::Int64(Some(count))) => count.unsigned_abs() <= GROWTH_MAX as u64,
+        other => other.and_then(|value| value.try_as_str()?).is_some_and(|text| text.len() <= GROWTH_MAX),
+    }
+}
+
+/// The account of one compiled expression.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    budget: Arc<Budget>,
+    rows_max: usize,
+    intermediate: MemoryReservation,
+    /// Its share of the budget's results. Locked for a whole batch, as copies of an expression share their meter.
+    result_bytes: Mutex<usize>,
+}
+
+impl Meter {
+    pub(crate) fn new(budget: &Arc<Budget>, expr: &Expr) -> Result<Arc<Self>> {
+        let rows_max = if expr.exists(|part| Ok(needs_single_rows(part)))? { 1 } else { usize::MAX };
+        let intermediate = budget.results.new_empty();
+        Ok(Arc::new(Self { budget: budget.clone(), rows_max, intermediate, result_bytes: Mutex::new(0) }))
+    }
+
+    /// Makes each step whose values vary in size report to this meter.
+    pub(crate) fn attach(self: &Arc<Self>, compiled: Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+        let attached = compiled.transform_up(|step| {
+            let kind = step.data_type(schema)?;
+            Ok(if kind.is_string() || kind.is_binary() || kind.is_nested() {
+                Transformed::yes(Arc::new(Metered::new(step, self)) as _)
+            } else {
+                Transformed::no(step)
+            })
+        });
+        Ok(attached?.data)
+    }
+
+    /// Calls `compute` with slices of `arguments`, which are halved when it fails.
+    pub(crate) fn evaluate(
+        &self,
+        arguments: &[ColumnarValue],
+        rows: usize,
+        compute: impl Fn(&[ColumnarValue], usize) -> Result<ColumnarValue>,
+    ) -> Result<ArrayRef> {
+        let mut result_bytes = self.result_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        self.budget.results.shrink(std::mem::take(&mut *result_bytes));
+        let constants = arguments.iter().filter(|argument| matches!(argument, ColumnarValue::Scalar(_)));
+        let constant_bytes: usize = constants.map(|constant| bytes(constant, 1)).sum();
+        let (mut parts, mut start, mut count) = (Vec::new(), 0, (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max));
+        while start < rows || parts.is_empty() {
+            self.budget.check()?;
+            count = count.min(rows - start);
+            let outcome = compute(&slices(arguments, start, count), count).and_then(|value| value.into_array(count));
+            self.intermediate.free();
+            if outcome.is_err() && count > 1 {
+                count /= 2;
+                continue;
+            }
+            let part = outcome?;
+            // A substring keeps the whole text that was computed for it.
+            let part = if count < rows { compacted(&part)? } else { part };
+            let part_bytes = values_bytes(&part, 0, count);
+            self.budget.results.try_grow(part_bytes)?;
+            *result_bytes += part_bytes;
+            parts.push(part);
+            start += count;
+        }
+        Ok(concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
+    }
+}
+
+/// A copy that shares no buffer with other values.
+fn compacted(values: &ArrayRef) -> Result<ArrayRef> {
+    let list = SingleRowListArrayBuilder::new(values.clone()).build_list_scalar().compacted();
+    Ok(list.to_array()?.as_list::<i32>().value(0))
+}
+
+fn slices(arguments: &[ColumnarValue], start: usize, count: usize) -> Vec<ColumnarValue> {
+    let slice = |argument: &ColumnarValue| match argument {
+        ColumnarValue::Array(array) => array.slice(start, count).into(),
+        constant @ ColumnarValue::Scalar(_) => constant.clone(),
+    };
+    arguments.iter().map(slice).collect()
+}
+
+/// A constant counts for each row, as the next step may repeat it.
+fn bytes(value: &ColumnarValue, rows: usize) -> usize {
+    match value {
+        ColumnarValue::Array(array) => values_bytes(array, 0, array.len()),
+        ColumnarValue::Scalar(constant) => rows * constant.to_array().map_or(0, |array| values_bytes(&array, 0, 1)),
+    }
+}
+
+#[derive(Debug)]
+struct Metered {
+    step: Arc<dyn PhysicalExpr>,
+    meter: Arc<Meter>,
+    /// The value of a call that reads no column, such as a long array. It would otherwise be built for every slice.
+    constant: Option<OnceLock<ScalarValue>>,
+}
+
+impl Metered {
+    fn new(step: Arc<dyn PhysicalExpr>, meter: &Arc<Meter>) -> Self {
+        let constant = (!step.children().is_empty() && collect_columns(&step).is_empty()).then(OnceLock::new);
+        Self { step, meter: meter.clone(), constant }
+    }
+
+    fn value(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        let Some(constant) = self.constant.as_ref().filter(|_| batch.num_rows() > 0) else { return self.step.evaluate(batch) };
+        if let Some(known) = constant.get() {
+            return Ok(known.clone().into());
+        }
+        let array = self.step.evaluate(&batch.slice(0, 1))?.into_array(1)?;
+        self.meter.budget.results.try_grow(values_bytes(&array, 0, 1))?;
+        let value = ScalarValue::try_from_array(&array, 0)?;
+        Ok(constant.get_or_init(|| value).clone().into())
+    }
+}
+
+impl PhysicalExpr for Metered {
+    fn return_field(&self, schema: &Schema) -> Result<FieldRef> {
+        self.step.return_field(schema)
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        let (value, Meter { budget, intermediate, .. }) = (self.value(batch)?, &*self.meter);
+        budget.check()?;
+        let added = bytes(&value, batch.num_rows());
+        if batch.num_rows() > 1 && intermediate.size() + added > SLICE_BYTES_MAX {
+            return resources_err!("the slice has too many rows");
+        }
+        intermediate.try_grow(added).map(|()| value)
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn PhysicalExpr>> {
+        vec![&self.step]
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
+        let [step] = take_function_args("metered", children)?;
+        Ok(Arc::new(Self::new(step, &self.meter)))
+    }
+
+    fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.step.fmt_sql(f)
+    }
+}
+
+impl fmt::Display for Metered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.step.fmt(f)
+    }
+}
+
+impl PartialEq for Metered {
+    fn eq(&self, other: &Self) -> bool {
+        self.step.eq(&other.step)
+    }
+}
+
+impl Eq for Metered {}
+
+impl Hash for Metered {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.step.hash(state);
+    }
+}

@@ -1,0 +1,59 @@
+//! What a client's query may use while it is optimized and while its expressions are computed. It shares a process with the job.
+
+pub(crate) mod metered;
+pub(crate) mod plan_size;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, exec_err};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+/// The memory of one execution of a query, and the means to cancel it.
+#[derive(Debug)]
+pub struct Budget {
+    is_canceled: AtomicBool,
+    /// The last result of each expression. That of a folded constant stays until the query ends.
+    results: MemoryReservation,
+}
+
+impl Budget {
+    /// A budget that draws on `pool`.
+    #[must_use]
+    pub fn new(pool: &Arc<dyn MemoryPool>) -> Self {
+        Self { is_canceled: AtomicBool::new(false), results: MemoryConsumer::new("expressions").register(pool) }
+    }
+
+    /// Makes the query's next step fail.
+    pub fn cancel(&self) {
+        self.is_canceled.store(true, Ordering::Relaxed);
+    }
+
+    /// Fails if the query is canceled.
+    pub fn check(&self) -> Result<()> {
+        if self.is_canceled.load(Ordering::Relaxed) { exec_err!("the query was canceled") } else { Ok(()) }
+    }
+}
+
+/// A rule that stops at the next node once the query is canceled or has grown too large.
+#[derive(Debug)]
+pub(crate) struct BudgetedRule(pub Arc<dyn OptimizerRule + Send + Sync>, pub Arc<Budget>);
+
+impl OptimizerRule for BudgetedRule {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        self.1.check()?;
+        plan_size::check_node(&plan)?;
+        self.0.rewrite(plan, config)
+    }
+}
