@@ -4,6 +4,7 @@ pub(super) const MAIN: &str = "\
 Examples:
   tiderace run job.sql                          run a SQL file
   tiderace run job.yaml --cores 2               run a StreamingJob manifest on two cores
+  tiderace run job.sql --listen                 query its views with psql, and watch it in a browser
   tiderace query \"SELECT * FROM 'a.csv'\"        query a file
   tiderace schema events.jsonl.gz               infer a CREATE TABLE statement from a file
   echo \"SELECT 1 + 1\" | tiderace run -          run SQL from stdin
@@ -66,8 +67,9 @@ Examples:
   tiderace query \"SELECT * FROM 'logs/*.json'\" -o logs.parquet
   cat orders.csv | tiderace query \"SELECT sum(amount) FROM '-'\"
 
-Put a file, directory or glob pattern in single quotes; its format and columns are inferred. Joins, ORDER BY and OVER are \
-supported. Run `tiderace` without arguments for an interactive shell.";
+Put a file, directory or glob pattern in single quotes; its format and columns are inferred. It may be an s3:// path, or \
+the folder of a Delta or Iceberg table. Joins, ORDER BY and OVER are supported. \
+Run `tiderace` without arguments for an interactive shell.";
 
 pub(super) const SCHEMA: &str = "\
 Examples:

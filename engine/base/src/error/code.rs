@@ -151,7 +151,7 @@ codes! {
     CheckpointMismatch = 4002, User, "Checkpoint does not match the job";
     CheckpointDamaged = 4003, Fatal, "Corrupt checkpoint";
     CheckpointFailed = 4004, Retryable, "Cannot read or write checkpoints";
-    CheckpointUnsupported = 4005, User, "Job does not support checkpoints";
+    CheckpointUnsupported = 4005, User, "Job and checkpoint settings do not match";
     CheckpointTooLarge = 4010, User, "Checkpoint is too large";
     SavepointFailed = 4011, Retryable, "Cannot write or read the savepoint";
     OutputRepeats = 4012, User, "Restore would repeat output";
