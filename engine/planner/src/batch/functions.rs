@@ -88,7 +88,7 @@ impl ScalarUDFImpl for Function {
     }
 }
 
-/// From each list, the element at the quantile `fraction`, or else the least of the most frequent ones. NULLs are skipped.
+/// From each list, the element at the quantile `fraction`, or else the first of the most frequent ones. NULLs are skipped.
 fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
     if fraction.is_some_and(|fraction| !(0.0..=1.0).contains(&fraction)) {
         return Err(invalid("a quantile must be between 0 and 1"));
@@ -106,7 +106,10 @@ fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
             Some(order.value(discrete_position(fraction, count as i64) as usize))
         } else {
             let runs = partition(&[take(&list, &order, None)?])?.ranges();
-            runs.into_iter().min_by_key(|run| Reverse(run.len())).map(|run| order.value(run.start))
+            runs.into_iter()
+                .map(|run| (Reverse(run.len()), order.values()[run].iter().min().copied()))
+                .min()
+                .and_then(|run| run.1)
         };
         picked.push(index.map(|index| start.unsigned_abs() + index));
     }

@@ -209,7 +209,9 @@ impl Types<'_> {
                 let kind = within.subquery.subquery.schema().field(0).data_type();
                 text_literals::adapt(std::slice::from_mut(&mut *within.expr), &[kind], self.rules)?
             }
-            Expr::ScalarFunction(ScalarFunction { func, args }) if CHOOSE.contains(&func.name()) || SEARCH.contains(&func.name()) => {
+            Expr::ScalarFunction(ScalarFunction { func, args })
+                if CHOOSE.contains(&func.name()) || SEARCH.contains(&func.name()) =>
+            {
                 let first = usize::from(func.name() == "nvl2").min(args.len());
                 let is_changed = self.adapt_literals(&mut args[first..])?;
                 if is_changed && func.name() == "nullif" {
@@ -276,7 +278,8 @@ impl Types<'_> {
         let (left, right) = if is_comparison { exact_texts(left, right) } else { (left, right) };
         let (mut operands, from, right_from) = ([left.0, right.0], left.1, right.1);
         let joins_bytes = op == Operator::StringConcat && (from.is_binary() || right_from.is_binary());
-        let is_changed = (is_comparison || joins_bytes) && text_literals::adapt(&mut operands, &[&from, &right_from], self.rules)?;
+        let is_changed =
+            (is_comparison || joins_bytes) && text_literals::adapt(&mut operands, &[&from, &right_from], self.rules)?;
         let [left, right] = operands;
         if is_changed {
             return self.chain(joined(left, right));

@@ -11,8 +11,8 @@ use sqlparser::tokenizer::Span as TokenSpan;
 use super::format_date;
 use super::group_window::call;
 use crate::error::{Code, Diagnostic, Result};
-use crate::parse::names;
 use crate::parse::literals;
+use crate::parse::names;
 use crate::parse::tokens::span_of;
 
 /// Rewrites an alternative spelling to its canonical form. Leaves other expressions unchanged.
@@ -34,7 +34,8 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
         }
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
             let list = right.as_ref().clone();
-            *expr = among(left, right, false)?.unwrap_or_else(|| call("array_has", TokenSpan::empty(), vec![list, *left.clone()]));
+            *expr =
+                among(left, right, false)?.unwrap_or_else(|| call("array_has", TokenSpan::empty(), vec![list, *left.clone()]));
         }
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
             if let Some(new) = among(left, right, true)? {

@@ -154,6 +154,10 @@ fn normalize(expr: &mut Expr) {
                     sort_by_value(&mut list.clauses, value);
                 }
                 ("mode", [], [key]) | ("percentile_disc", [_], [key]) if key.options.asc != Some(false) => {
+                    if list.args.is_empty() && over.is_none() {
+                        // The order decides ties of `mode`.
+                        sort_by_value(&mut list.clauses, &key.expr);
+                    }
                     list.args.insert(0, FunctionArg::Unnamed(FunctionArgExpr::Expr(within_group.remove(0).expr)));
                 }
                 _ => {}

@@ -7,7 +7,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::functions_aggregate::min_max::min_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable, LogicalPlan, WindowFunctionDefinition, lit, when};
+use datafusion::logical_expr::{AggregateUDF, Expr, LogicalPlan, WindowFunctionDefinition, lit, when};
 
 use crate::expr::fallible::{can_fail, has_partial_subquery};
 use crate::expr::kept_names::keep_names;
@@ -21,15 +21,13 @@ pub(crate) fn guard_filtered_arguments(plan: LogicalPlan, rules: &LogicalRules) 
     rewrite_calls(plan, |call, schema| guarded(call, schema, rules))
 }
 
-/// Replaces `any_value` and approximate percentiles by functions whose results don't depend on the order of the rows.
-pub(crate) fn fix_results(plan: LogicalPlan, is_batch: bool) -> Result<LogicalPlan> {
-    rewrite_calls(plan, |mut expr, schema| {
+/// Replaces a job's `any_value` and approximate percentiles by functions whose results don't depend on the order of the rows.
+pub(crate) fn fix_results(plan: LogicalPlan) -> Result<LogicalPlan> {
+    rewrite_calls(plan, |mut expr, _| {
         let is_changed = match &mut expr {
-            Expr::AggregateFunction(call) => fix_result(&mut call.func, &mut call.params.args, schema, is_batch)?,
+            Expr::AggregateFunction(call) => fix_result(&mut call.func, &mut call.params.args),
             Expr::WindowFunction(call) => match &mut call.fun {
-                WindowFunctionDefinition::AggregateUDF(function) => {
-                    fix_result(function, &mut call.params.args, schema, is_batch)?
-                }
+                WindowFunctionDefinition::AggregateUDF(function) => fix_result(function, &mut call.params.args),
                 WindowFunctionDefinition::WindowUDF(_) => false,
             },
             _ => false,
@@ -38,18 +36,16 @@ pub(crate) fn fix_results(plan: LogicalPlan, is_batch: bool) -> Result<LogicalPl
     })
 }
 
-fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>, schema: &DFSchema, is_batch: bool) -> Result<bool> {
+fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>) -> bool {
     match (function.name(), args.as_slice()) {
-        // DataFusion's `min` doesn't take every nested type.
-        ("any_value", [value]) if !(is_batch && value.get_type(schema)?.is_nested()) => *function = min_udaf(),
-        // Batch queries keep their t-digest, which cannot retract.
-        ("approx_median", [value]) | ("approx_percentile_cont", [value, _]) if !is_batch => {
+        ("any_value", [_]) => *function = min_udaf(),
+        ("approx_median", [value]) | ("approx_percentile_cont", [value, _]) => {
             *args = vec![Operand::Rounded.call(vec![value.clone()]), args.get(1).cloned().unwrap_or_else(|| lit(0.5))];
             *function = Arc::new(percentile_cont());
         }
-        _ => return Ok(false),
+        _ => return false,
     }
-    Ok(true)
+    true
 }
 
 fn rewrite_calls(plan: LogicalPlan, rewrite: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>) -> Result<LogicalPlan> {

@@ -126,7 +126,8 @@ fn statistics(model: &Model) -> Vec<String> {
 fn statistics_equal_plain_loops_and_batch_queries() {
     let compared = [
         "SELECT k, percentile(v, ARRAY[0, 0.37, 1], id % 4), percentile(v * 1.25e0, 0.9), any_value(v), corr(v, id / 7e0),
-           mode(concat('a text beyond twelve bytes ', v)), sum(v * INTERVAL '1' DAY), avg(ts - TIMESTAMP '2026-01-01 00:00:00'),
+           mode() WITHIN GROUP (ORDER BY concat('a text beyond twelve bytes ', v)),
+           sum(v * INTERVAL '1' DAY), avg(ts - TIMESTAMP '2026-01-01 00:00:00'),
            bit_xor(DISTINCT v), JSON_ARRAYAGG(v), JSON_OBJECTAGG(CAST(id AS STRING) VALUE ts) FROM # GROUP BY k",
         "SELECT id, percentile(v, 0.4) OVER w, covar_samp(v, id) OVER w FROM # WINDOW w AS (PARTITION BY k ORDER BY id ROWS 4 PRECEDING)",
     ];
@@ -134,7 +135,7 @@ fn statistics_equal_plain_loops_and_batch_queries() {
         CREATE MATERIALIZED VIEW plain AS SELECT k, mode(v), percentile_disc(v, 0.3), median(v), bit_xor(v) FROM orders GROUP BY k;"
         .to_owned();
     views.extend((0..2).map(|at| format!("CREATE MATERIALIZED VIEW v{at} AS {};", compared[at].replace('#', "orders"))));
-    let as_batch = |run: &Run, query: &str| lines(&run.0.query(&query.replace('#', "copy")).unwrap());
+    let as_batch = |run: &Run, query: &str| lines(&run.0.query(&query.replace('#', "copy").replace("any_value", "min")).unwrap());
     let (job, mut model) = exercise(&views, |run, model| {
         assert_eq!(run.view("plain"), statistics(model));
         (0..2).for_each(|at| assert_eq!(run.view(&format!("v{at}")), as_batch(run, compared[at])));

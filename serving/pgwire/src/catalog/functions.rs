@@ -156,7 +156,9 @@ impl Body {
         };
         match self {
             Self::Text(body) => ScalarValue::Utf8View(body(call)),
-            Self::TypeName => ScalarValue::Utf8View(call.fields.first().map(|field| types::sql_name(&types::of_field(field), -1))),
+            Self::TypeName => {
+                ScalarValue::Utf8View(call.fields.first().map(|field| types::sql_name(&types::of_field(field), -1)))
+            }
             Self::Number(body) => ScalarValue::Int64(body(call)),
             Self::Flag(body) => ScalarValue::Boolean(body(call)),
             Self::List(body) => body(call).map_or_else(|| ScalarValue::new_null_list(DataType::Utf8View, true, 1), list),
@@ -198,8 +200,8 @@ impl ScalarUDFImpl for Function {
             arguments.push(texts);
         }
         let (catalog, relations, fields) = (&self.catalog, &Relation::all(&self.catalog), &input.arg_fields);
-        let values =
-            (0..input.number_rows).map(|row| self.body.evaluate(&Call { catalog, relations, arguments: &arguments, fields, row }));
+        let values = (0..input.number_rows)
+            .map(|row| self.body.evaluate(&Call { catalog, relations, arguments: &arguments, fields, row }));
         Ok(ScalarValue::iter_to_array(values)?.into())
     }
 }

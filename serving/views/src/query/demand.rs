@@ -135,8 +135,10 @@ impl Window {
     fn result_bytes(&mut self, batch: &RecordBatch) -> Result<usize> {
         let rows = batch.num_rows();
         let width = self.call.evaluate_args(batch)?.iter().map(widest_value).sum();
-        let keys = self.call.partition_by().iter().map(|key| key.evaluate(batch)?.into_array(rows)).collect::<Result<Vec<_>>>()?;
-        let lengths = partition(&keys).map_or_else(|_| vec![rows], |all| all.ranges().iter().map(ExactSizeIterator::len).collect());
+        let keys =
+            self.call.partition_by().iter().map(|key| key.evaluate(batch)?.into_array(rows)).collect::<Result<Vec<_>>>()?;
+        let lengths =
+            partition(&keys).map_or_else(|_| vec![rows], |all| all.ranges().iter().map(ExactSizeIterator::len).collect());
         let mut added = 0;
         for (index, length) in lengths.into_iter().enumerate() {
             if index > 0 {

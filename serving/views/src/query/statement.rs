@@ -89,7 +89,11 @@ impl Statement {
         };
         let rows = match self.0.lookup.as_ref().and_then(|lookup| lookup.reader(snapshot, &values)) {
             Some(reader) => reader.into_stream(usize::MAX),
-            None => self.0.executor.clone().run(|budget| stream::once(self.clone().start(snapshot.clone(), values, budget)).try_flatten().boxed()),
+            None => self
+                .0
+                .executor
+                .clone()
+                .run(|budget| stream::once(self.clone().start(snapshot.clone(), values, budget)).try_flatten().boxed()),
         };
         let schema = self.0.schema.clone();
         rows.map(move |batch| batch.and_then(|batch| conform(&schema, batch.columns().iter(), batch.num_rows()))).boxed()
@@ -100,7 +104,8 @@ impl Statement {
         let optimize = move || prepared.planner.executable(&prepared.query, &values, Arc::new(snapshot), shared);
         let (plan, context) = self.0.executor.plan(optimize).await?;
         let unsent = MemoryConsumer::new("result").register(context.memory_pool());
-        let batches = guard_inputs(plan, &budget).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
+        let batches =
+            guard_inputs(plan, &budget).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
         let batches = batches.map(move |batch| batch.and_then(|batch| unsent.try_resize(rows_bytes(&batch)).map(|()| batch)));
         Ok(batches.map_err(|error| query_error(&error)).boxed())
     }

@@ -76,7 +76,9 @@ pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
     let (field, is_list) = inner?;
     let name = column_name(&field);
     let instead = match is_list {
-        true => format!("declare it ARRAY<ROW<…>>, and expand it with CROSS JOIN UNNEST({name}) AS u (item), as in item.<column>"),
+        true => {
+            format!("declare it ARRAY<ROW<…>>, and expand it with CROSS JOIN UNNEST({name}) AS u (item), as in item.<column>")
+        }
         false => format!("declare it ROW<…>, and write {name}.<column>"),
     };
     Some(format!("the file is a single object with none of the table's columns; they may be in its field '{field}': {instead}"))

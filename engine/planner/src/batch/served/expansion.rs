@@ -17,7 +17,8 @@ const GROUPING_SETS_MAX: usize = 4096;
 const STAR_COPIES_MAX: usize = 64;
 
 pub(super) fn check(query: &Query, functions: &dyn FunctionRegistry) -> Result<()> {
-    let mut expansion = Expansion { functions, copies: Vec::new(), terms: 0, star_copies: 1, row_fields: Vec::new(), nested_fields: 1 };
+    let mut expansion =
+        Expansion { functions, copies: Vec::new(), terms: 0, star_copies: 1, row_fields: Vec::new(), nested_fields: 1 };
     walk::tree(query, &mut expansion).break_value().map_or(Ok(()), Err)
 }
 
@@ -76,7 +77,9 @@ impl Visitor for Expansion<'_> {
 
     /// DataFusion computes the arguments of these table functions as it plans them, without our limits.
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<Diagnostic> {
-        let (TableFactor::Table { name, .. } | TableFactor::Function { name, .. }) = factor else { return ControlFlow::Continue(()) };
+        let (TableFactor::Table { name, .. } | TableFactor::Function { name, .. }) = factor else {
+            return ControlFlow::Continue(());
+        };
         if first_size_argument(&names::last(name).to_lowercase()).is_none() {
             return ControlFlow::Continue(());
         }

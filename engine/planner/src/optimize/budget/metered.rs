@@ -91,7 +91,8 @@ impl Meter {
         self.budget.results.shrink(std::mem::take(&mut *result_bytes));
         let constants = arguments.iter().filter(|argument| matches!(argument, ColumnarValue::Scalar(_)));
         let constant_bytes: usize = constants.map(|constant| bytes(constant, 1)).sum();
-        let (mut parts, mut start, mut count) = (Vec::new(), 0, (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max));
+        let (mut parts, mut start, mut count) =
+            (Vec::new(), 0, (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max));
         while start < rows || parts.is_empty() {
             self.budget.check()?;
             count = count.min(rows - start);
