@@ -24,7 +24,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         aliases: &["list_has", "array_contains", "list_contains"],
         family: "array",
         signature: "array_has(array, element)",
-        doc: "Whether an array contains the element. The same as element = ANY(array).",
+        doc: "Whether an array contains the element. Unlike element = ANY(array), it ignores NULL elements.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [_, _] => list_and_elements(types).map(|(args, _)| (args, DataType::Boolean)),

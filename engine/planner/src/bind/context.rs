@@ -136,13 +136,14 @@ impl Session {
         self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
     }
 
-    /// Applies `sql.functions` to the calls that the user wrote, and decodes BYTEA literals.
+    /// Applies `sql.functions` to the calls that the user wrote, decodes BYTEA literals, and expands ANY.
     pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
-        super::text_literals::decode_bytea(syntax, &LogicalRules::of(&self.options))?;
-        match self.semantics {
-            Semantics::Postgresql => Ok(()),
-            Semantics::Flink => crate::normalize::flink::results::apply(syntax).map_err(external),
+        let rules = LogicalRules::of(&self.options);
+        super::text_literals::decode_bytea(syntax, &rules)?;
+        if self.semantics == Semantics::Flink {
+            crate::normalize::flink::results::apply(syntax).map_err(external)?;
         }
+        crate::normalize::any_element::expand(syntax, &|| rules.uses(PlanRule::ThreeValuedAny)).map_err(external)
     }
 
     /// `table.local-time-zone`.

@@ -247,6 +247,7 @@ const CORRECTIONS: &[(PlanRule, &str, &str)] = {
         (PlanRule::TypedLiterals, "SELECT id FROM t WHERE s = ANY('{7,x}'::TEXT[])", "1;2"),
         (PlanRule::TypedLiterals, "SELECT id FROM t WHERE d IN ('2.00400000000001', '2.4')", "3"),
         (PlanRule::TypedLiterals, r"SELECT '\x00ff'::BYTEA AS b FROM t WHERE id = 1", "00ff"),
+        (PlanRule::ThreeValuedAny, "SELECT id FROM t WHERE NOT (5 = ANY(make_array(n)))", "2"),
         (TotalsAwaitInput, "SELECT 6 / count(*) FROM t", "2"),
         (RetractedMetadata, "SELECT id, line FROM changes", "1,2"),
     ]

@@ -32,10 +32,10 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
         Expr::Ceil { expr: inner, field: CeilFloorKind::DateTimeField(field) } if *field != DateTimeField::NoDateTime => {
             *expr = rounded("ceil_time", field, inner);
         }
-        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } if !matches!(**right, Expr::Subquery(_)) => {
-            let list = right.as_ref().clone();
-            *expr =
-                among(left, right, false)?.unwrap_or_else(|| call("array_has", TokenSpan::empty(), vec![list, *left.clone()]));
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => {
+            if let Some(new) = among(left, right, false)? {
+                *expr = new;
+            }
         }
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
             if let Some(new) = among(left, right, true)? {

@@ -3,8 +3,7 @@
 //! DataFusion's arithmetic wraps, and some of its functions panic or allocate without bound. A job's expressions are compiled
 //! with checks ([`crate::compile::physical`]), but a query runs on DataFusion's plans, which lack them. So each call and each
 //! arithmetic expression becomes a function of the columns that it reads, which evaluates the compiled expression. Where an
-//! operand is a subquery or a random value, only the step above it is compiled. An expression that reads columns of an outer
-//! query is left to DataFusion's planner, except in a served query.
+//! operand is a subquery, a random value or a column of an outer query, only the step above it is compiled.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -50,7 +49,7 @@ impl CheckedExpressions {
         if is_of_columns(&expr)? {
             return Ok(Transformed::new(CompiledExpression::instead_of(&expr, schema, budget)?, true, TreeNodeRecursion::Jump));
         }
-        if Mark::of(&expr).is_some() || needs_time(&expr) || budget.is_none() && expr.contains_outer() {
+        if Mark::of(&expr).is_some() || needs_time(&expr) {
             return Ok(Transformed::no(expr));
         }
         CompiledExpression::instead_of_root(expr, schema, budget).map(Transformed::yes)

@@ -27,7 +27,7 @@ use crate::bind::{self, choice, field_names, letter_case, series, star_names, te
 use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
-use crate::normalize::{aggregate_forms, synonyms};
+use crate::normalize::{aggregate_forms, any_element, synonyms};
 use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
 use crate::workarounds::{declared_not_null, scalar_calls, unnest_keys};
@@ -65,6 +65,7 @@ const PASSES: &[Step] = {
     &[
         Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
         Syntax { name: "decode_bytea", phase: Functions, scope: Batch, run: |query, cx| text_literals::decode_bytea(query, &cx.rules()) },
+        Syntax { name: "expand_any", phase: Functions, scope: Batch, run: |query, _| any_element::expand(query, &|| true).map_err(external) },
         Syntax { name: "expand_aggregates", phase: Functions, scope: All, run: |query, _| aggregate_forms::expand(query).map_err(external) },
         Syntax { name: "expand_synonyms", phase: Functions, scope: All, run: expand_synonyms },
         Syntax { name: "find_user_functions", phase: Functions, scope: All, run: find_user_functions },

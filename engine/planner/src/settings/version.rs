@@ -69,6 +69,8 @@ pub enum PlanRule {
     ExactJsonNumbers,
     /// Evaluate a volatile computed column once, even if other computed columns read it.
     ColumnsComputedOnce,
+    /// Give NULL for `x = ANY(array)` if no element matches and one is NULL.
+    ThreeValuedAny,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -100,6 +102,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("typed-literals", 2, "read a string literal as the array, BYTEA or exact DECIMAL that it stands for"),
     ("exact-json-numbers", 2, "keep numbers as they are written in json_value, json_query and parse_json"),
     ("columns-computed-once", 2, "evaluate a volatile computed column once, even if other computed columns read it"),
+    ("three-valued-any", 2, "give NULL for x = ANY(array) if no element matches and one is NULL"),
 ];
 
 /// The setting that selects a version.

@@ -24,6 +24,24 @@ fn a_literal_takes_the_type_of_its_place() {
 }
 
 #[test]
+fn any_is_null_if_only_a_null_element_could_match() {
+    for (comparison, expected) in [
+        ("s = ANY('{a,NULL}'::TEXT[])", "true"),
+        ("s = ANY('{b,NULL}'::TEXT[])", "null"),
+        ("s = ANY('{b}'::TEXT[])", "false"),
+        ("s = ANY(NULL::TEXT[])", "null"),
+        ("s = ANY(NULL)", "null"),
+        ("nullif(s, 'a') = ANY('{}'::TEXT[])", "false"),
+        ("d > ANY(make_array(d, NULL))", "null"),
+        ("d >= ANY(make_array(d, NULL))", "true"),
+    ] {
+        for outcome in in_both(&format!("coalesce(CAST({comparison} AS TEXT), 'null')")) {
+            assert_eq!(outcome.as_deref(), Ok(expected), "{comparison}");
+        }
+    }
+}
+
+#[test]
 fn what_cannot_be_computed_exactly_fails() {
     for (columns, expected) in [
         ("CAST(s AS TEXT[])", "only if it is a literal"),
@@ -31,6 +49,7 @@ fn what_cannot_be_computed_exactly_fails() {
         ("'{{a}}'::TEXT[]", "as an array"),
         ("d = '1.250000000000000000000000000000000000000001'", "as DECIMAL"),
         ("(SELECT 9223372036854775807) + length(s)", "TR-2001"),
+        ("(SELECT count(*) FROM (SELECT 1 AS n) u WHERE n = 9223372036854775807 + length(s))", "TR-2001"),
     ] {
         for outcome in in_both(columns) {
             assert!(outcome.as_ref().is_err_and(|error| error.contains(expected)), "{columns}: {outcome:?}");
