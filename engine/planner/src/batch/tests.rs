@@ -423,6 +423,7 @@ fn everyday_duckdb_expressions_work() {
             "Oslo|[1, 2, 3]|2.5|BIGINT",
         ),
         ("SELECT mode() WITHIN GROUP (ORDER BY amount) FROM # GROUP BY city ORDER BY 1 DESC", "\n2.5"),
+        ("SELECT any_value(x), mode(x) FROM (VALUES (5), (9), (2)) t (x)", "5|5"),
         ("SELECT quantile(id, 2) FROM #", "a quantile must be between 0 and 1"),
         ("SELECT printf('%-5s%03d %5.2f%%', city, -id, amount), weekday(ts), isodow(ts) FROM # LIMIT 1", "Oslo -01  2.50%|3|3"),
         ("WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 4) SELECT sum(n) FROM t", "10"),
