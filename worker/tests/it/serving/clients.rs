@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use super::{Client, PATIENCE, Served, block_on, holds, send, until};
 
 const E2E: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e");
-const ENDLESS: &str = "SELECT max(a.id * b.id % c.id) FROM items a, items b, items c";
+/// It needs no memory, so only a timeout can end it.
+const ENDLESS: &str = "SELECT max(n % 7) FROM generate_series(1, 1000000000000) g (n)";
 
 /// The job is last, so that it ends before its folder is removed.
 fn start(workers: usize) -> (TempDir, Served) {
