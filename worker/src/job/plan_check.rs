@@ -86,14 +86,15 @@ fn check_file(
     Ok(reply)
 }
 
-/// Fails if a sink cannot work with the job's checkpoint directory, or its manifest lacks what serving needs.
+/// Fails if a table cannot work with the job's checkpoint directory, or its manifest lacks what serving needs.
 pub(crate) fn check_deployable(plan: &JobPlan, file: &JobFile, given: &Given) -> Result<(), Diagnostic> {
     let directory = checkpoints::directory(plan, file.replicas, file.has_checkpoint_volume());
     if file.folders.is_some() {
         ingest::check_plan(plan, file.serving.is_some(), directory.is_some() && file.has_checkpoint_volume())?;
         pod_memory::serving_bytes(file, pod_memory::budget_bytes(plan, file, None))?;
     }
-    let checked = directory.map_or(Ok(()), |directory| remote::check_sinks(&plan.graph, &directory));
+    let Some(directory) = directory else { return Ok(()) };
+    let checked = checkpoints::obstacle(plan).map_or_else(|| remote::check_sinks(&plan.graph, &directory), Err);
     checked.map_err(|error| given.secrets.redact_diagnostic(error))
 }
 
@@ -317,6 +318,17 @@ mod tests {
         let success_files = "PARTITIONED BY (p) WITH (connector = 'filesystem', path = '/var/lib/tiderace/o', format = 'csv', \
                              'sink.partition-commit.policy.kind' = 'success-file')";
         assert_eq!(check(success_files, storage), (false, "TR-4005".to_owned()));
+    }
+
+    #[test]
+    fn a_sink_that_cannot_have_the_requested_checkpoints_is_an_error() {
+        let checked = reply(&format!(
+            "SET 'checkpoint.directory' = 'j'; {SOURCE}
+             CREATE TABLE o (a INT, p INT) PARTITIONED BY (p)
+               WITH (connector = 'filesystem', path = 'o', format = 'csv', 'sink.partition-commit.policy.kind' = 'success-file');
+             INSERT INTO o SELECT a, a FROM t;"
+        ));
+        assert!(!checked.valid && checked.errors[0].code == "TR-4005", "{checked:?}");
     }
 
     #[test]
