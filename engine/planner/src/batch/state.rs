@@ -36,6 +36,8 @@ pub(crate) fn session_state(
 ) -> Result<SessionState, DataFusionError> {
     let mut config = SessionConfig::new().with_target_partitions(1);
     read_as_ours(config.options_mut());
+    // DataFusion's logical and physical plans disagree on whether `x IS TRUE` can be NULL, which would fail a GROUP BY above it.
+    config.options_mut().execution.skip_physical_aggregate_schema_check = true;
     config.options_mut().extensions.insert(LogicalRules::new(version));
     let mut planners = own_planners().to_vec();
     planners.insert(0, Arc::new(overloads::Overloads));

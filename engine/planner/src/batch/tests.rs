@@ -473,6 +473,49 @@ fn outer_joins_and_subqueries_give_the_rows_of_a_job() {
 }
 
 #[test]
+fn subqueries_follow_the_standard_for_nulls_and_empty_input() {
+    assert_answers(&[
+        ("SELECT id FROM # a WHERE 0 IN (SELECT count(*) FROM # b WHERE b.id = a.id + 1)", "3"),
+        ("SELECT id FROM # a WHERE id NOT IN (SELECT nullif(b.id, 2) FROM # b WHERE b.id < a.id) ORDER BY 1", "1\n2"),
+        ("SELECT count(*) FROM # WHERE 7 NOT IN (SELECT nullif(id, 2) FROM #)", "0"),
+        ("SELECT count(*) FROM # a JOIN # b ON (b.id IN (SELECT nullif(id, 2) FROM #)) IS NULL", "3"),
+        ("SELECT (SELECT regr_count(b.id, b.id) FROM # b WHERE b.id = a.id + 1) FROM # a ORDER BY id", "1\n1\n0"),
+        ("SELECT (SELECT map(['k'], [b.id]) FROM # b WHERE b.id = a.id) FROM # a WHERE id = 2", "{k: 2}"),
+    ]);
+}
+
+#[test]
+fn subqueries_do_not_evaluate_random_outer_rows_twice() {
+    let over_random = |subquery| format!("SELECT ({subquery}) FROM (SELECT id, random() AS r FROM #) a ORDER BY id");
+    let refusal = "a subquery of this form cannot read outer rows that depend on random() or another volatile function";
+    assert_answers(&[
+        (&over_random("SELECT count(*) FROM # b WHERE b.id > a.r"), refusal),
+        (&over_random("SELECT count(*) FROM # b WHERE b.id > a.id"), "2\n1\n0"),
+        (
+            "SELECT count((SELECT max(6 / y) FROM range(1, 99) b (y) WHERE y = x))
+             FROM (SELECT x FROM range(1, 99) t (x) ORDER BY random() LIMIT 20) a",
+            "20",
+        ),
+    ]);
+}
+
+#[test]
+fn many_correlated_subqueries_run_or_are_refused() {
+    let repeated = |text: &str, separator| (0..30).map(|n| text.replace('?', &n.to_string())).collect::<Vec<_>>().join(separator);
+    let counts = repeated("(SELECT count(*) FROM # b WHERE b.id < a.id AND b.id <> ?) AS c?", ", ");
+    let tests = repeated("EXISTS (SELECT 1 FROM # b WHERE b.id < a.id GROUP BY b.city HAVING count(*) > ?)", " AND ");
+    assert_answers(&[
+        (&format!("SELECT c1, c29 FROM (SELECT {counts} FROM # a WHERE id = 3)"), "1|2"),
+        (&format!("SELECT id FROM # a WHERE {tests}"), "the correlated subqueries expand to more than 2000 operators"),
+    ]);
+}
+
+#[test]
+fn a_distinct_aggregate_may_repeat_its_argument() {
+    assert_answers(&[("SELECT covar_samp(DISTINCT id, id) FROM #", "1.0")]);
+}
+
+#[test]
 fn percentiles_interpolate_with_the_whole_fraction() {
     let dir = folder(&[]);
     for (list, wanted) in [

@@ -21,7 +21,7 @@ use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::{Connector, Options, table_options};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
-use crate::expr::{clock, unqualified};
+use crate::expr::{unqualified, varies_by_call};
 use crate::normalize::synonyms;
 use crate::parse::types::{data_type_name, with_time_digits};
 use crate::parse::walk;
@@ -261,11 +261,6 @@ pub(crate) fn plan_expr(
         }
     };
     plan(&ast).map_err(|error| letter_case::located(&ast, error))
-}
-
-/// The current time doesn't count: it is the same throughout an epoch.
-fn varies_by_call(expr: &Expr) -> bool {
-    expr.exists(|part| Ok(part.is_volatile_node() && clock::time_function(part).is_none())).unwrap_or(true)
 }
 
 /// Replaces the chosen computed columns with their expressions.

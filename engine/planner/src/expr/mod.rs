@@ -88,6 +88,11 @@ pub(crate) fn is_in(expr: &Expr) -> bool {
     expr.exists(|part| Ok(subquery_of(part).is_some())).unwrap_or(false)
 }
 
+/// Whether two evaluations can differ. The current time doesn't count: it is the same throughout an epoch.
+pub(crate) fn varies_by_call(expr: &Expr) -> bool {
+    expr.exists(|part| Ok(part.is_volatile_node() && clock::time_function(part).is_none())).unwrap_or(true)
+}
+
 pub(crate) fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
     match expr {
         Expr::ScalarSubquery(subquery)

@@ -170,7 +170,7 @@ fn the_trace_has_each_pass_once_and_survives_an_error() {
         .filter(|name| *name != "apply_rules")
         .collect();
     let expected = "normalize apply_semantics expand_aggregates expand_synonyms find_user_functions check_calls series_as_rows name_fields expand_stars resolve_letter_case \
-                    bind split_deep_expressions resolve_types expand_views \
+                    bind nullable_subqueries split_deep_expressions resolve_types expand_views \
                     guard_filtered_arguments fix_aggregate_results lift_time_joins order_first_and_last filter_before_partial_keys subqueries_to_joins \
                     distinct_on_to_rank select_after_limit hide_not_null guard_join_keys unpin_conditions restore_not_null stream";
     assert_eq!(steps.join(" "), expected);
@@ -248,6 +248,7 @@ const CORRECTIONS: &[(PlanRule, &str, &str)] = {
         (PlanRule::TypedLiterals, "SELECT id FROM t WHERE d IN ('2.00400000000001', '2.4')", "3"),
         (PlanRule::TypedLiterals, r"SELECT '\x00ff'::BYTEA AS b FROM t WHERE id = 1", "00ff"),
         (PlanRule::ThreeValuedAny, "SELECT id FROM t WHERE NOT (5 = ANY(make_array(n)))", "2"),
+        (PlanRule::NullableSubqueries, "SELECT coalesce(m, 7) FROM (SELECT (SELECT 1 FROM t u WHERE u.id = t.j) AS m FROM t) v", "1;1;7"),
         (TotalsAwaitInput, "SELECT 6 / count(*) FROM t", "2"),
         (RetractedMetadata, "SELECT id, line FROM changes", "1,2"),
     ]
@@ -270,6 +271,22 @@ fn correction_tables(folder: &std::path::Path) -> String {
         options("t.json", rows, "json"),
         options("changes.json", changes, "debezium-json")
     )
+}
+
+#[test]
+fn a_subquery_reads_random_outer_rows_only_from_a_materialized_view() {
+    let folder = tempfile::tempdir().unwrap();
+    let tables = correction_tables(folder.path());
+    let plan = |version: u32, kind: &str| {
+        let planned = Planner::new().plan(&format!(
+            "SET 'plan.version' = '{version}'; {tables} CREATE {kind} v AS SELECT id, random() AS x FROM t;
+             SELECT (SELECT count(*) FROM t WHERE j > x) FROM v"
+        ));
+        planned.map(drop).map_err(|errors| errors.0[0].code)
+    };
+    assert_eq!(plan(2, "VIEW"), Err(Code::UnsupportedJoin));
+    assert_eq!(plan(2, "MATERIALIZED VIEW"), Ok(()));
+    assert_eq!(plan(1, "VIEW"), Ok(()));
 }
 
 #[test]

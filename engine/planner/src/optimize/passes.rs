@@ -30,7 +30,7 @@ use crate::expr::marks::Mark;
 use crate::normalize::{aggregate_forms, any_element, synonyms};
 use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
-use crate::workarounds::{declared_not_null, scalar_calls, unnest_keys};
+use crate::workarounds::{declared_not_null, empty_subquery, scalar_calls, unnest_keys};
 
 /// A named rewrite.
 enum Step {
@@ -75,6 +75,7 @@ const PASSES: &[Step] = {
         Syntax { name: "expand_stars", phase: Names, scope: All, run: expand_stars },
         Syntax { name: "offer_aliases", phase: Names, scope: Batch, run: offer_aliases },
         Syntax { name: "resolve_letter_case", phase: Names, scope: All, run: resolve_letter_case },
+        Pass { name: "nullable_subqueries", phase: Analysis, scope: All, run: |plan, cx| empty_subquery::declare_nullable(plan, &cx.rules()) },
         Pass { name: "split_deep_expressions", phase: Analysis, scope: Jobs, run: |plan, cx| stepwise::cut(plan, cx.config, cx.zone) },
         Pass { name: "resolve_types", phase: Analysis, scope: All, run: |plan, cx| bind::resolve_types(plan, cx.config, cx.zone) },
         Pass { name: "fix_current_time", phase: Analysis, scope: Batch, run: |plan, cx| Present.analyze(plan, cx.config) },

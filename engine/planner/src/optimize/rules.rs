@@ -23,6 +23,7 @@ use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 use super::filters::{FlatConditions, PushDownColumnFilter};
 use super::partial_conditions::{KeepConditionsWhole, KeepPartialKeysInPlace, PinPartialConditions};
 use crate::workarounds::constant_overflow::CheckConstants;
+use crate::workarounds::distinct_pairs::SkipDistinctPairs;
 use crate::workarounds::filter_pushdown::ExactPushDown;
 use crate::workarounds::null_safe_keys;
 use crate::workarounds::simplifier::ExactSimplifier;
@@ -58,6 +59,7 @@ pub(crate) fn exact(rules: Vec<Arc<dyn OptimizerRule + Send + Sync>>) -> Vec<Arc
         "eliminate_cross_join" => Arc::new(KeepPartialKeysInPlace(rule)) as _,
         "push_down_filter" => Arc::new(PinPartialConditions(Arc::new(ExactPushDown(rule)))) as _,
         "common_sub_expression_eliminate" => Arc::new(KeepConditionsWhole(rule)) as _,
+        "single_distinct_aggregation_to_group_by" => Arc::new(SkipDistinctPairs(rule)) as _,
         _ => rule,
     };
     rules.into_iter().map(wrap).collect()

@@ -71,6 +71,10 @@ pub enum PlanRule {
     ColumnsComputedOnce,
     /// Give NULL for `x = ANY(array)` if no element matches and one is NULL.
     ThreeValuedAny,
+    /// Do not compute a subquery from a second evaluation of volatile outer rows.
+    RepeatableOuterRows,
+    /// Let a scalar subquery of a NOT NULL column be NULL if it has no row.
+    NullableSubqueries,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -103,6 +107,8 @@ const RULES: &[(&str, u32, &str)] = &[
     ("exact-json-numbers", 2, "keep numbers as they are written in json_value, json_query and parse_json"),
     ("columns-computed-once", 2, "evaluate a volatile computed column once, even if other computed columns read it"),
     ("three-valued-any", 2, "give NULL for x = ANY(array) if no element matches and one is NULL"),
+    ("repeatable-outer-rows", 2, "do not compute a subquery from a second evaluation of volatile outer rows"),
+    ("nullable-subqueries", 2, "let a scalar subquery of a NOT NULL column be NULL if it has no row"),
 ];
 
 /// The setting that selects a version.

@@ -8,10 +8,11 @@ pub(crate) mod conditions;
 pub(crate) mod constant_overflow;
 pub(crate) mod decimal_range;
 pub(crate) mod declared_not_null;
+pub(crate) mod distinct_pairs;
 pub(crate) mod distinct_xor;
+pub(crate) mod empty_subquery;
 pub(crate) mod filter_pushdown;
 pub(crate) mod long_product;
-pub(crate) mod nested_in;
 pub(crate) mod null_safe_keys;
 pub(crate) mod nvl_types;
 pub(crate) mod percentile;
@@ -21,6 +22,7 @@ pub(crate) mod row_casts;
 pub(crate) mod scalar_calls;
 pub(crate) mod set_operation_counts;
 pub(crate) mod simplifier;
+pub(crate) mod subqueries;
 pub(crate) mod unnest_keys;
 
 /// The rows that plain DataFusion returns, separated by `;`, with their values separated by `,`.

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, DataFusionError, NullEquality, Result};
+use datafusion::common::{Column, DFSchema, DataFusionError, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
-    Aggregate, Distinct, Expr, FetchType, Join, JoinConstraint, JoinType, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
-    SkipType, Window, binary_expr, lit, when,
+    Aggregate, Distinct, Expr, ExprSchemable, FetchType, Join, JoinConstraint, JoinType, Limit, LogicalPlan, LogicalPlanBuilder,
+    Operator, SkipType, Window, binary_expr, lit, when,
 };
 
 use super::lateral::is_lateral;
@@ -30,15 +30,19 @@ use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 
 /// Generates table and column names that are unique within a query.
-#[derive(Default)]
 pub(crate) struct Fresh {
     next: Cell<usize>,
-    rules: LogicalRules,
+    pub(super) rules: LogicalRules,
+    pub(super) is_batch: bool,
 }
 
 impl Fresh {
     pub(crate) fn new(rules: LogicalRules) -> Self {
-        Self { next: Cell::default(), rules }
+        Self { next: Cell::default(), rules, is_batch: false }
+    }
+
+    pub(crate) fn for_batch() -> Self {
+        Self { is_batch: true, ..Self::new(LogicalRules::default()) }
     }
 
     /// Whether to keep an expression that can fail from the rows that no outer row asks for.
@@ -229,7 +233,9 @@ impl<'f> Outer<'f> {
         let rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
         let needs_guard = || exprs.iter().any(|expr| is_partial(expr, rows.schema())) && self.fresh.guards();
         if let Some(links) = self.links(&input.conditions, &rows).filter(|_| exprs.iter().all(|expr| reads_only(expr, &rows)))
-            && (links.is_empty() || !needs_guard())
+            && (links.is_empty()
+                || !needs_guard()
+                || self.cannot_copy(&links.iter().map(|link| link.2.clone()).collect::<Vec<_>>())?)
         {
             return Ok((rows, links, exprs));
         }
@@ -238,10 +244,7 @@ impl<'f> Outer<'f> {
         let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
         let (values, inner) = match outer.is_empty() {
             true => (LogicalPlanBuilder::empty(true).build()?, Vec::new()),
-            false => {
-                let asking = if self.guard.is_some() || needs_guard() { self.asking(&outer)? } else { self.plan.clone() };
-                self.fresh.aggregate(asking, outer.clone(), Vec::new())?
-            }
+            false => self.distinct_values(&outer, self.guard.is_some() || needs_guard())?,
         };
         let exprs = replaced(exprs, &outer, &inner)?;
         let rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;
@@ -325,7 +328,8 @@ impl<'f> Outer<'f> {
         } else {
             self.join(rows, JoinType::Left, conditions)?;
             for (column, _) in columns.iter_mut().zip(&calls).filter(|(_, call)| counts(call)) {
-                *column = when(column.clone().is_null(), lit(0_i64)).otherwise(column.clone())?;
+                let zero = ScalarValue::new_zero(&column.get_type(self.plan.schema())?)?;
+                *column = when(column.clone().is_null(), lit(zero)).otherwise(column.clone())?;
             }
         }
         Ok(Flat { rows: None, conditions: Vec::new(), columns })
@@ -335,7 +339,9 @@ impl<'f> Outer<'f> {
 /// Whether an aggregate is 0 over no rows. All others are NULL.
 fn counts(call: &Expr) -> bool {
     let Expr::AggregateFunction(call) = call else { return false };
-    matches!(AggregateFunction::from_name(call.func.name()), Some(AggregateFunction::Count | AggregateFunction::ApproxDistinct))
+    let name = call.func.name();
+    name == "regr_count"
+        || matches!(AggregateFunction::from_name(name), Some(AggregateFunction::Count | AggregateFunction::ApproxDistinct))
 }
 
 /// The columns of outer queries that `plan` reads.

@@ -34,8 +34,7 @@ impl Outer<'_> {
     pub(crate) fn for_each_value(&self, plan: &LogicalPlan) -> Result<Flat> {
         let names = correlation(plan, &self.plan)?;
         let outer: Vec<Expr> = names.iter().cloned().map(Expr::Column).collect();
-        let asking = if self.guard.is_some() { self.asking(&outer)? } else { self.plan.clone() };
-        let (values, columns) = self.fresh.aggregate(asking, outer.clone(), Vec::new())?;
+        let (values, columns) = self.distinct_values(&outer, self.guard.is_some())?;
         let domain = Domain(Outer::new(named_as(values, columns, names)?, self.fresh));
         let Keyed { rows, keys, columns } = domain.step(plan)?;
         Ok(Flat { rows: Some(rows), conditions: same(&outer, &keys), columns })

@@ -92,7 +92,7 @@ impl Outer<'_> {
 
     /// Flattens a whole subquery. If it is guarded but not correlated, it gets its rows only while some outer row needs it.
     pub(super) fn subquery(&mut self, plan: &LogicalPlan) -> Result<Flat> {
-        if self.guard.is_none() || !correlation(plan, &self.plan)?.is_empty() {
+        if self.guard.is_none() || !correlation(plan, &self.plan)?.is_empty() || self.cannot_copy(&[])? {
             return self.flatten(plan);
         }
         let (asking, _) = self.fresh.project(self.asking(&[])?, vec![lit(true)])?;

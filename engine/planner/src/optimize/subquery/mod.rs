@@ -5,6 +5,7 @@ pub(crate) mod decorrelate;
 pub(crate) mod domain;
 mod guards;
 pub(crate) mod lateral;
+mod outer_copy;
 pub(crate) mod predicates;
 pub(crate) mod single_value;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue};
-use datafusion::functions_aggregate::count::count;
+use datafusion::functions_aggregate::expr_fn::{count, first_value, min};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, disjunction, split_conjunction_owned};
@@ -28,6 +28,7 @@ use crate::expr::fallible::{has_partial_subquery, is_partial};
 use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, column_at, is_in, project, subquery_of};
 use crate::operators::aggregate::AggregateFunction;
+use crate::workarounds::empty_subquery;
 
 /// Whether the operand of IN, ANY or ALL contains another subquery.
 fn is_in_operand(expr: &Expr) -> bool {
@@ -128,7 +129,7 @@ pub(crate) fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<Logic
 /// An outer join with subqueries in its condition. Each is computed for the rows of the side that it reads.
 fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
     let mut sides = [&join.left, &join.right].map(|side| Outer::new(side.as_ref().clone(), fresh));
-    let condition = conjunction(conditions_of(join)).unwrap_or(lit(true));
+    let condition = empty_subquery::unwrapped(conjunction(conditions_of(join)).unwrap_or(lit(true)))?;
     let computed = condition.clone().transform_up(|part| {
         let Some(subquery) = subquery_of(&part) else { return Ok(Transformed::no(part)) };
         let mut read = outer_columns(subquery)?;
@@ -175,7 +176,7 @@ struct Test {
 impl Outer<'_> {
     /// Replaces the subqueries in `expr` with joined columns.
     pub(super) fn values(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
-        let branches = expr.transform_down(|part| match self.has_guarded_subquery(&part) {
+        let branches = empty_subquery::unwrapped(expr)?.transform_down(|part| match self.has_guarded_subquery(&part) {
             true => Ok(Transformed::new(self.branches(part)?, true, TreeNodeRecursion::Jump)),
             false => Ok(Transformed::no(part)),
         })?;
@@ -199,7 +200,13 @@ impl Outer<'_> {
         if flat.rows.is_none() {
             return conjunction(flat.conditions).map_or(Ok(value.clone()), |is_there| when(is_there, value).end());
         }
-        let calls = vec![planned_aggregate(AggregateFunction::Min).call(vec![value]), count(lit(1_i64))];
+        let only_value = match self.fresh.is_batch {
+            false => planned_aggregate(AggregateFunction::Min).call(vec![value]),
+            // DataFusion's `min` is faster, but cannot compare maps.
+            true if subquery.schema().field(0).data_type().is_nested() => first_value(value, Vec::new()),
+            true => min(value),
+        };
+        let calls = vec![only_value, count(lit(1_i64))];
         let columns = self.aggregate(Vec::new(), calls, flat)?.columns;
         Ok(single_value::call(columns[0].clone(), columns[1].clone()))
     }

@@ -4,13 +4,17 @@
 
 mod generate;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
+use std::sync::Arc;
 
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tempfile::TempDir;
 use tiderace_engine::batch::DeltaBatch;
+use tiderace_engine::error::Diagnostic;
 use tiderace_engine::plan::Planner;
+use tiderace_engine::plan::batch::{BatchOptions, BatchSession, Reply};
 use tiderace_engine::runtime::{Job, JobOptions};
 
 use self::generate::{COLUMNS, Generator, TABLES};
@@ -60,6 +64,16 @@ fn variable(name: &str, default: u64) -> u64 {
 
 #[test]
 fn generated_queries_have_the_rows_of_postgresql() {
+    compare(check_job);
+}
+
+/// `tiderace query` and served views are planned differently from jobs.
+#[test]
+fn generated_batch_queries_have_the_rows_of_postgresql() {
+    compare(check_batch);
+}
+
+fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
     let (count, seed) = (variable("TIDERACE_QUERIES", 1000), variable("TIDERACE_SEED", 1));
     let server = start();
     let (mut failures, mut judged, mut covered) = (Vec::new(), 0, [0; FEATURES.len()]);
@@ -95,7 +109,7 @@ fn the_same_queries_show_the_faults_of_plan_version_1() {
     let mut missing = vec![Kind::WrongRows, Kind::Error];
     // A series is an array there, which any comparison would notice.
     for case in round.cases.chunks(1).filter(|case| !case[0].0.contains("generate_series")) {
-        if let Err((kind, _)) = check(&tables, case, 1) {
+        if let Err((kind, _)) = check_job(&tables, case, 1) {
             missing.retain(|other| *other != kind);
         }
         if missing.is_empty() {
@@ -210,7 +224,7 @@ enum Kind {
 type Failure = (Kind, String);
 
 /// Runs the queries as one job.
-fn check(tables: &str, cases: &[Case], cores: usize) -> Result<(), Failure> {
+fn check_job(tables: &str, cases: &[Case], cores: usize) -> Result<(), Failure> {
     let queries = cases.iter().fold(String::new(), |all, (query, _)| all + query + ";\n");
     let planner = Planner::new().cores(cores).collect_results(true);
     let plan = planner.plan(&format!("{tables}{queries}")).map_err(|error| (Kind::Refused, format!("{queries}{error}")))?;
@@ -219,9 +233,38 @@ fn check(tables: &str, cases: &[Case], cores: usize) -> Result<(), Failure> {
     job.wait().map_err(|error| (Kind::Error, format!("{queries}{error}")))?;
     for ((query, expected), result) in cases.iter().zip(&plan.results) {
         let actual = rows_of(&result.rows().map_err(|error| (Kind::Error, format!("{query}\n{error}")))?);
-        if actual != *expected {
-            return Err((Kind::WrongRows, format!("{query}\nexpected {expected:?}\n  actual {actual:?}")));
+        check_rows(query, expected, &actual)?;
+    }
+    Ok(())
+}
+
+/// Runs the queries in one batch session.
+fn check_batch(tables: &str, cases: &[Case], cores: usize) -> Result<(), Failure> {
+    let options = BatchOptions { cores, memory_bytes: 256 << 20, home: None, stdin: None, config: BTreeMap::new() };
+    let mut session = BatchSession::new(options).unwrap();
+    batch_rows(&mut session, tables).unwrap();
+    for (query, expected) in cases {
+        let actual = batch_rows(&mut session, query).map_err(|error| (Kind::Error, format!("{query}\n{error}")))?;
+        check_rows(query, expected, &actual)?;
+    }
+    Ok(())
+}
+
+fn batch_rows(session: &mut BatchSession, sql: &str) -> Result<Vec<String>, Diagnostic> {
+    let mut rows = Vec::new();
+    for statement in session.parse(sql).map_err(|mut errors| errors.0.remove(0))? {
+        if let Reply::Rows(mut answer) = session.execute(&statement, &Arc::default())? {
+            while let Some(batch) = answer.next_batch()? {
+                rows.extend(rows_of(&DeltaBatch::append(batch)));
+            }
         }
+    }
+    Ok(sorted(rows))
+}
+
+fn check_rows(query: &str, expected: &[String], actual: &[String]) -> Result<(), Failure> {
+    if actual != expected {
+        return Err((Kind::WrongRows, format!("{query}\nexpected {expected:?}\n  actual {actual:?}")));
     }
     Ok(())
 }
