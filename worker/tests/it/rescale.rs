@@ -89,20 +89,26 @@ impl Job {
         copies.into_iter().eq(all.clone()) && net == expected.collect()
     }
 
-    /// Runs until the output is right for new input, and is killed while it reads more. Returns its log.
-    fn run_and_kill(&mut self, sums: &str, flags: &str) -> String {
-        self.add_files(3);
+    /// Starts the job, and returns as soon as `holds`.
+    fn run_until(&self, sums: &str, flags: &str, holds: impl Fn() -> bool) -> Running {
         let (mut run, began) = (Running(self.command(sums, flags).spawn().unwrap()), Instant::now());
-        while !self.is_right() {
+        while !holds() {
             assert!(run.0.try_wait().unwrap().is_none() && began.elapsed() < TIMEOUT, "{flags}: {}", self.log());
             std::thread::sleep(Duration::from_millis(10));
         }
+        run
+    }
+
+    /// Runs until the output is right for new input, and is killed while it reads more. Returns its log.
+    fn run_and_kill(&mut self, sums: &str, flags: &str) -> String {
+        self.add_files(3);
+        let run = self.run_until(sums, flags, || self.is_right());
         self.add_files(2);
         std::thread::sleep(Duration::from_millis(self.files * 7 % 150));
         drop(run);
-        // Workers end with their parent, but not at the same moment.
-        for lock in files(&self.path("ck")).keys().filter(|path| path.ends_with(".lock")) {
-            fs::File::open(lock).unwrap().lock().unwrap();
+        // Workers end with their parent, but not at the same moment. Until then they may remove a former worker's volume.
+        for lock in files(&self.path("ck")).keys().filter(|path| path.ends_with(".lock")).flat_map(fs::File::open) {
+            lock.lock().unwrap();
         }
         self.log()
     }
@@ -130,7 +136,25 @@ fn state_moves_between_one_process_and_any_number_of_workers() {
     job.run_and_kill(SUMS, "--workers 3 --cores 1");
     job.run_and_kill(SUMS, "--cores 1 --state-dir state");
     job.run_and_kill(SUMS, "--cores 1");
-    assert!(!job.path("ck/worker-0/checkpoints").exists(), "the state of workers that are gone is removed");
+    // The state of workers that are gone is removed, unless a kill comes first.
+    job.add_files(1);
+    drop(job.run_until(SUMS, "--cores 1", || job.is_right() && !job.path("ck/worker-0/checkpoints").exists()));
+}
+
+#[test]
+fn a_kill_while_a_former_workers_state_is_removed_leaves_a_job_that_resumes() {
+    let mut job = Job::new();
+    job.run_and_kill(SUMS, "--workers 2 --cores 1");
+    let volume = job.path("ck/worker-1/checkpoints");
+    // These make the removal long enough for the kill to interrupt it.
+    let fillers: Vec<PathBuf> = (0..20_000).map(|file| volume.join(format!(".filler-{file}"))).collect();
+    fillers.iter().for_each(|file| fs::write(file, "").unwrap());
+    job.add_files(1);
+    drop(job.run_until(SUMS, "--cores 1", || fillers.iter().step_by(200).any(|file| !file.exists())));
+    assert!(!volume.exists(), "a volume is either whole or gone");
+    job.run_and_kill(SUMS, "--cores 1");
+    assert!(!job.path("ck/worker-1/.removed-checkpoints").exists(), "the next start completes the removal");
+    job.run_and_kill(SUMS, "--workers 2 --cores 1");
 }
 
 #[test]

@@ -401,7 +401,7 @@ impl Coordinator {
         for ((name, source), positions) in self.followers.iter().zip(&positions) {
             source.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
         }
-        self.directory.clean(&stored);
+        self.directory.clean(&stored)?;
         self.take_held();
         self.control.checkpoints.completed(stored.version, stored.time_us);
         self.control.feed.committed(stored.version);

@@ -15,6 +15,7 @@ use twox_hash::XxHash3_64;
 use super::identity::definition_hash;
 use super::manifest::{CoreNote, FORMAT, Form, Format, Found, Manifest, NodeNote, decode, encode, fingerprint};
 use super::record::JobRecord;
+use super::removal::{purge, retire};
 use super::revisions::Revisions;
 use super::start::{CheckpointKey, Start};
 use super::unlocked::read_unlocked;
@@ -380,14 +381,14 @@ impl Directory {
         block_on(self.store.create(&shown_name(version), Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
     }
 
-    /// Removes manifests and notes that are older than the kept ones. Failures are tried again next time.
-    pub(super) fn clean(&self, complete: &Checkpoint) {
+    /// Removes manifests and notes that are older than the kept ones. Failed removals are tried again next time.
+    pub(super) fn clean(&self, complete: &Checkpoint) -> Result<()> {
         let newest = complete.version;
         if self.found.as_ref().is_none_or(|found| found.version < newest) && Start::folder(&self.path).exists() {
-            self.remove_replaced();
+            self.remove_replaced()?;
         }
         let cores: Vec<u64> = complete.parts.iter().flat_map(|part| &part.cores).map(|core| core.version).collect();
-        let Ok(files) = block_on(self.store.list("v")) else { return };
+        let Ok(files) = block_on(self.store.list("v")) else { return Ok(()) };
         for (file, _) in files {
             let Some((version, kind)) = parse_name(file.as_str()) else { continue };
             let oldest = match kind {
@@ -400,12 +401,11 @@ impl Directory {
                 tracing::warn!(%file, %error, "cannot remove a file of an old checkpoint");
             }
         }
+        Ok(())
     }
-}
 
-impl Directory {
     /// Called when the run has a checkpoint of its own: removes what only its start needed, and the tables of cores that are gone.
-    fn remove_replaced(&self) {
+    fn remove_replaced(&self) -> Result<()> {
         let superseded = self.start.iter().flat_map(|start| &start.superseded);
         let (above, beside): (Vec<_>, Vec<_>) = superseded.partition(|volume| self.path.starts_with(volume));
         let is_unused = |volume: &Path, name: &OsStr| {
@@ -420,13 +420,17 @@ impl Directory {
             unused.extend(entries.filter(|entry| is_unused(volume, &entry.file_name())).map(|entry| entry.path()));
         }
         for folder in unused.iter().filter(|folder| folder.exists()) {
-            if let Err(error) = fs::remove_dir_all(folder) {
+            if let Err(error) = retire(folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot remove the state of a core or worker that is gone");
             }
+        }
+        for parent in unused.iter().filter_map(|folder| folder.parent()) {
+            purge(parent).map_err(|error| unusable(parent, &error))?;
         }
         if let Err(error) = Start::remove(&self.path) {
             tracing::warn!(%error, "cannot remove the files of the job's start");
         }
+        Ok(())
     }
 }
 

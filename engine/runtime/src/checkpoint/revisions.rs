@@ -13,13 +13,14 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use rustix::fs::{FlockOperation, flock};
 use tiderace_protocol::Checkpoint;
-use tiderace_storage::{CheckpointStore as _, DirectoryStore, sync_directory};
+use tiderace_storage::{CheckpointStore as _, DirectoryStore};
 
 use super::directory::{
     JOB_FILE, LOCK_FILE, Lock, failed, has_ended, is_published, manifest_name, newest, table_folder, unusable,
 };
 use super::identity::recorded_revision;
 use super::manifest::{Form, Manifest, decode, encode, fingerprint};
+use super::removal::{purge, retire};
 use super::{CheckpointOptions, REVISIONS_KEPT};
 use crate::cluster::Placement;
 use crate::connect::outbox::Outbox;
@@ -27,8 +28,6 @@ use crate::connect::{RunCheckpoints, SinkRef};
 use crate::error::Result;
 use crate::job::control::at_node;
 
-/// Prefix of a folder that is being removed, so that a leftover doesn't count as a revision.
-const REMOVED: &str = ".removed-";
 /// Marks a directory in which every folder with a [revision's name](is_revision) is one, whichever job it now holds.
 pub(super) const MARKER_FILE: &str = ".revisions";
 /// Far more than a job's ID and its checksum take.
@@ -155,7 +154,7 @@ impl Revisions {
 
     /// Failed removals are retried at the next start.
     fn remove(&self, kept: usize, sinks: &[(String, SinkRef)]) {
-        let mut others = match self.remove_leftovers().and_then(|()| self.others()) {
+        let mut others = match purge(&self.all).and_then(|()| self.others()) {
             Ok(others) => others,
             Err(error) => {
                 tracing::warn!(folder = %self.all.display(), %error, "cannot list earlier revisions of the job");
@@ -175,17 +174,6 @@ impl Revisions {
                 }
             }
         }
-    }
-
-    /// Completes removals that were interrupted.
-    fn remove_leftovers(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.all)? {
-            let entry = entry?;
-            if entry.file_name().as_encoded_bytes().starts_with(REMOVED.as_bytes()) {
-                fs::remove_dir_all(entry.path())?;
-            }
-        }
-        Ok(())
     }
 
     fn others(&self) -> io::Result<Vec<Other>> {
@@ -289,11 +277,8 @@ fn remove(all: &Path, folder: &Path, worker: usize, sinks: &[(String, SinkRef)])
     if let Some(job) = job_in(folder) {
         sinks.iter().try_for_each(|(_, sink)| sink.remove_uncommitted_of(&job)).map_err(io::Error::other)?;
     }
-    // Rename first, as a half-removed revision would look damaged.
-    let removed = all.join(format!("{REMOVED}{}", folder.file_name().unwrap_or_default().to_string_lossy()));
-    fs::rename(folder, &removed)?;
-    sync_directory(all)?;
-    fs::remove_dir_all(removed)?;
+    retire(folder)?;
+    purge(all)?;
     Ok(true)
 }
 
@@ -303,6 +288,7 @@ mod tests {
     use tiderace_protocol::{CorePart, Part};
 
     use super::*;
+    use crate::checkpoint::removal::REMOVED;
 
     #[test]
     fn no_revision_that_may_have_written_is_overlooked_and_nothing_is_changed() {

@@ -22,7 +22,8 @@ pub use self::load::StoredNode;
 pub use self::migration::{Backfill, Migration, Origin};
 use self::transfer::Transfer;
 use crate::checkpoint::{
-    CheckpointOptions, Start, StartNode, Volume, claim_directory, definition_hash, hand_over, lock, new_job_id, staged,
+    CheckpointOptions, Start, StartNode, Volume, claim_directory, definition_hash, hand_over, lock, new_job_id, purge_job,
+    staged, unusable,
 };
 pub use crate::checkpoint::{Scratch, Shape, StoredCheckpoint, Target, worker_volume};
 use crate::connect::WriteHistory;
@@ -101,6 +102,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         .hint("make sure that only one process runs the job, and start it again"));
     }
     discard(target)?;
+    purge_job(&target.directory).map_err(|error| unusable(&target.directory, &error))?;
     let mut start = Start {
         from: stored.map(StoredCheckpoint::key),
         shape: (target.shape.workers, target.shape.cores, target.shape.max_parallelism),
