@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn start(sql: &str, directory: &Path, cores: usize) -> Pipeline {
     let builder = Pipeline::builder(sql).cores(cores).setting("engine.tick", "10 ms").patience(TIMEOUT);
-    builder.checkpoints(directory).start().unwrap()
+    builder.checkpoints(directory).checkpoint_interval(Duration::from_millis(500)).start().unwrap()
 }
 
 #[track_caller]

@@ -2,6 +2,7 @@
 //! `first_value` and `last_value`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
@@ -355,7 +356,8 @@ fn push(pipeline: &Pipeline, table: &str, x: i64) -> String {
 fn arrival_goes_on_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let sql = format!("{QUIET} CREATE MATERIALIZED VIEW v AS SELECT first_value(x) AS f, last_value(x) AS l FROM a");
-    let start = || Pipeline::builder(&sql).cores(1).checkpoints(directory.path()).start().unwrap();
+    let builder = || Pipeline::builder(&sql).cores(1).checkpoint_interval(Duration::from_millis(200));
+    let start = || builder().checkpoints(directory.path()).start().unwrap();
     let first = start();
     assert_eq!([push(&first, "a", 5), push(&first, "a", 9)], ["5,5", "5,9"]);
     first.checkpoint().unwrap();

@@ -1,5 +1,7 @@
 //! A pipeline resumes with the plan version of its checkpoint.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use tiderace_engine::Pipeline;
 use tiderace_engine::plan::{PlanRule, PlanVersion};
@@ -19,7 +21,8 @@ struct Event {
 #[test]
 fn a_pipeline_keeps_the_state_and_the_results_of_version_1() {
     let directory = tempfile::tempdir().unwrap();
-    let builder = || Pipeline::builder(SQL).cores(1).checkpoints(directory.path());
+    let builder =
+        || Pipeline::builder(SQL).cores(1).checkpoint_interval(Duration::from_millis(200)).checkpoints(directory.path());
     let first = builder().setting("plan.version", "1").start().unwrap();
     first.input("a").unwrap().push_rows(&[Event { k: 1, ms: 0 }, Event { k: 2, ms: 9000 }]).unwrap();
     first.input("b").unwrap().push_rows(&[Event { k: 3, ms: 9000 }]).unwrap();
@@ -42,7 +45,8 @@ fn a_pipeline_that_version_2_rejects_starts_only_from_a_checkpoint_of_version_1(
     let directory = tempfile::tempdir().unwrap();
     let sql = "CREATE TABLE a (k BIGINT) WITH (connector = 'memory');
                CREATE MATERIALIZED VIEW some_keys AS SELECT k, n FROM (SELECT k, count(*) AS n FROM a GROUP BY k) v WHERE random() < 0.5";
-    let builder = || Pipeline::builder(sql).cores(1).checkpoints(directory.path());
+    let builder =
+        || Pipeline::builder(sql).cores(1).checkpoint_interval(Duration::from_millis(200)).checkpoints(directory.path());
     assert!(builder().start().is_err());
     let first = builder().setting("plan.version", "1").start().unwrap();
     first.checkpoint().unwrap();
