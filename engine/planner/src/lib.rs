@@ -10,6 +10,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `tree` | walks over logical plans and expressions |
 //! | `parse` | **stage 1**: text to syntax trees |
 //! | `normalize` | **stage 2**: one form for each construct; rejects unsupported clauses |
 //! | `settings` | `SET`, editions, plan versions, the definition that checkpoints store |
@@ -56,6 +57,7 @@ mod qualify;
 mod settings;
 pub mod sql;
 mod stream;
+mod tree;
 mod user_functions;
 mod workarounds;
 

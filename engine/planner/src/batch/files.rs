@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::common::DataFusionError;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::FunctionRegistry;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -37,6 +37,7 @@ use crate::parse::ast::StatementKind;
 use crate::parse::types::{sql_name, time_digits};
 use crate::parse::{keyword, names, options_hint, query, shorthand, tokens};
 use crate::stream::join::partial_functions::explain_batch_keys;
+use crate::tree::Walk;
 
 /// The maximum nesting depth of views.
 const VIEWS_DEEP_MAX: usize = 64;

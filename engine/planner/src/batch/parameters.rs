@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result as PlanResult, ScalarValue, internal_err};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
@@ -17,6 +17,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::expr::kept_names::keep_names;
 use crate::normalize::group_window;
 use crate::parse::walk;
+use crate::tree::{PlanWalk, Walk};
 
 const PARAMETERS_MAX: usize = 10_000;
 
@@ -103,10 +104,8 @@ pub(super) fn infer(plan: &LogicalPlan, types: &mut [Option<DataType>]) -> PlanR
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| expr.apply(|part| visit(part, matches!(node, LogicalPlan::Limit(_)))))
-    })
-    .map(drop)
+    plan.apply_nested(|node| node.apply_exprs(|expr| expr.apply(|part| visit(part, matches!(node, LogicalPlan::Limit(_))))))
+        .map(drop)
 }
 
 /// Replaces the calls by `values`.
@@ -117,9 +116,9 @@ pub(super) fn bind(plan: LogicalPlan, values: &[ScalarValue]) -> PlanResult<Logi
             Ok(value.map_or(Transformed::no(part), |value| Transformed::yes(lit(value.clone()))))
         })
     };
-    let bound = plan.transform_up_with_subqueries(|node| {
+    let bound = plan.transform_up_nested(|node| {
         let names = NamePreserver::new(&node);
-        node.map_expressions(|expr| keep_names(&names, expr, &mut replace))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut replace))
     });
     Ok(bound?.data)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::compute::can_cast_types;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRewriter};
+use datafusion::common::tree_node::{Transformed, TreeNodeRewriter};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -29,6 +29,7 @@ use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_number
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::nvl_types;
 use crate::workarounds::row_casts;
 
@@ -58,7 +59,7 @@ impl AnalyzerRule for Coercion {
             return TypeCoercion::new().analyze(plan, config);
         }
         let rules = LogicalRules::of(config);
-        plan.transform_up_with_subqueries(|plan| node(plan, &rules)).map(|done| done.data)
+        plan.transform_up_nested(|plan| node(plan, &rules)).map(|done| done.data)
     }
 }
 
@@ -90,7 +91,7 @@ fn node(plan: LogicalPlan, rules: &LogicalRules) -> Result<Transformed<LogicalPl
     };
     let names = NamePreserver::new(&plan);
     let types = Types { schema: &schema, rules };
-    plan.map_expressions(|expr| keep_names(&names, expr, &mut |expr| Ok(Transformed::yes(types.of(expr)?.0))))?
+    plan.map_exprs(|expr| keep_names(&names, expr, &mut |expr| Ok(Transformed::yes(types.of(expr)?.0))))?
         .map_data(|plan| TypeCoercionRewriter::new(&schema).coerce_plan(plan))?
         .map_data(LogicalPlan::recompute_schema)
 }

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::Schema;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, DataFusionError, ExprSchema, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::merge_schema;
@@ -22,6 +22,7 @@ use crate::functions::{fails_only_on_constants, placeholder};
 use crate::operators::chain::classify;
 use crate::parse::tokens::span_of;
 use crate::parse::walk;
+use crate::tree::{PlanWalk, Walk};
 
 /// Functions that DataFusion rewrites during simplification and can't evaluate directly.
 const SIMPLIFIED_AWAY: &[&str] = &["coalesce", "nvl", "nvl2", "ifnull"];
@@ -35,9 +36,9 @@ struct Fault {
 
 /// Checks every expression of an analyzed plan; `ast` provides the source spans.
 pub(crate) fn check(plan: &LogicalPlan, ast: &impl Visit) -> Result<()> {
-    plan.apply_with_subqueries(|node| {
+    plan.apply_nested(|node| {
         let schema = merge_schema(&node.inputs());
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             check_expr(expr, &schema, ast)?;
             Ok(TreeNodeRecursion::Continue)
         })

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchemaRef, DataFusionError};
 use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, LogicalPlan, Projection, Volatility};
 use datafusion::sql::planner::{PlannerContext, SqlToRel};
@@ -26,6 +26,7 @@ use crate::normalize::synonyms;
 use crate::parse::types::{data_type_name, with_time_digits};
 use crate::parse::walk;
 use crate::settings::OnError;
+use crate::tree::Walk;
 
 /// A table of the catalog with its expressions planned.
 #[derive(Debug)]

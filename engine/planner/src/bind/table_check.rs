@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::common::DataFusionError;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::Expr;
 use sqlparser::ast;
 
@@ -17,6 +17,7 @@ use crate::parse::ast::CreateTable;
 use crate::parse::keyword::closest as closest_name;
 use crate::parse::tokens::span_of;
 use crate::parse::walk;
+use crate::tree::Walk;
 
 /// Rejects metadata that the connector doesn't provide, and `PARTITIONED BY` where it has no effect.
 pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &ConnectorSpec) -> Result<()> {

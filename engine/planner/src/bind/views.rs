@@ -19,6 +19,7 @@ use crate::diagnostics::external;
 use crate::error::Span;
 use crate::normalize::size::{STEPS_MAX, too_large};
 use crate::time::Zone;
+use crate::tree::PlanWalk;
 
 /// A view as other queries read it.
 #[derive(Debug)]
@@ -87,7 +88,7 @@ impl View {
 
 /// The views that a plan reads directly.
 pub(crate) fn read_by(plan: &LogicalPlan, mut each: impl FnMut(&View)) {
-    let _always_walks = plan.apply_with_subqueries(|node| {
+    let _always_walks = plan.apply_nested(|node| {
         if let LogicalPlan::TableScan(scan) = node
             && let Some(view) = scan.source.downcast_ref::<View>()
         {
@@ -123,7 +124,7 @@ pub(crate) fn expanded(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zon
 
 fn expand(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<(LogicalPlan, usize)> {
     let mut steps = 0usize;
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         steps += 1;
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some(view) = scan.source.downcast_ref::<View>() else { return Ok(Transformed::no(node)) };

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::FieldRef;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result, TableReference};
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator, Volatility};
 
@@ -17,6 +17,7 @@ use super::{LogicalStep, logical_output};
 use crate::expr::clock::needs_time;
 use crate::expr::fallible::is_partial;
 use crate::expr::{column_at, literal};
+use crate::tree::Walk;
 
 /// Functions that give a value or NULL for all arguments of their types, and cost more than a few ns.
 const INFALLIBLE: &[&str] = &[

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result, TableReference};
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
@@ -31,6 +31,7 @@ use crate::expr::clock::{bind_time, hidden_fields, needs_time};
 use crate::expr::{column_at, references};
 use crate::functions::CheckedCall;
 use crate::operators::chain::{FusedChain, Step};
+use crate::tree::Walk;
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
 use crate::workarounds::{compared_floats, rewritten_calls};

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, ExprSchema};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -16,6 +16,7 @@ use crate::functions::FLINK_DIFFERENCES;
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::walk;
 use crate::settings::functions::Semantics;
+use crate::tree::{PlanWalk, Walk};
 
 /// The differences that `sql.functions` doesn't remove.
 const UNDER_ANY_SEMANTICS: &[&str] = &["CAST TIMESTAMP", "first_value", "last_value", "listagg", "array_agg"];
@@ -30,9 +31,9 @@ pub(crate) struct FlinkNotes(RefCell<BTreeMap<usize, Option<Span>>>);
 impl FlinkNotes {
     /// Scans a query as written; `ast` provides the source spans.
     pub(crate) fn look(&self, plan: &LogicalPlan, ast: &impl Visit, semantics: Semantics) {
-        let _nothing_fails = plan.apply_with_subqueries(|node| {
+        let _nothing_fails = plan.apply_nested(|node| {
             let schema = merge_schema(&node.inputs());
-            node.apply_expressions(|expr| {
+            node.apply_exprs(|expr| {
                 self.scan_expr(expr, &schema, ast, semantics);
                 Ok(TreeNodeRecursion::Continue)
             })

@@ -1,7 +1,6 @@
 //! Rows that a node gets from state before the sources resume.
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::TreeNode;
 
 use super::compare::Comparison;
 use super::flow::Flow;
@@ -13,6 +12,7 @@ use crate::operators::chain::{FusedChain, Step};
 use crate::runtime::graph::Route;
 use crate::runtime::restore::Backfill;
 use crate::stream::op::StreamOp;
+use crate::tree::Walk;
 
 /// The most steps that are followed back from a sink. Unions of shared streams can have exponentially many paths.
 const PATH_STEPS_MAX: usize = 4096;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::expressions as df;
 
 use super::descriptor::{Call, Class, Descriptor};
@@ -11,6 +11,7 @@ use super::outline::{Entry, Outline};
 use super::term::{Column, Physical, schema_of, widens};
 use crate::operators::chain::{FusedChain, Step};
 use crate::state::ColumnMap;
+use crate::tree::Walk;
 
 /// For each new column, the old one with the same values. Among equal ones, a key is mapped to a key.
 pub(super) fn by_lineage(old: &Descriptor, new: &Descriptor, input: usize) -> ColumnMap {

@@ -1,12 +1,13 @@
 //! Functions that read the clock or the watermark.
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable};
 
 use crate::operators::chain::{EPOCH_TIME_COLUMN, WATERMARK_COLUMN, time_fields};
 use crate::parse::marker::marker;
+use crate::tree::Walk;
 
 /// Names of functions whose value is epoch time: the time of the last mark, the same on every core, replayed alike.
 const EPOCH_TIME_FUNCTIONS: &[&str] = &[

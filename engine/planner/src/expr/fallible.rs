@@ -2,13 +2,14 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 
 use super::{any_expression, subquery_of};
 use crate::functions::{DECIMAL_QUOTIENT, INTERVAL_DIVIDED, NUMBER_CAST, NUMBER_TRY_CAST};
+use crate::tree::Walk;
 use crate::user_functions::call::UserCall;
 
 /// The name of a batch query's compiled expression, if that is undefined for some values.

@@ -1,9 +1,11 @@
 //! Rewrites expressions while preserving their column names.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+
+use crate::tree::Walk;
 
 /// Rewrites an expression, preserving its name with `names`. In GROUPING SETS, each key is a separate column.
 pub(crate) fn keep_names(

@@ -13,10 +13,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+
+use crate::tree::{PlanWalk, Walk};
 
 /// Column `at` of a schema, as an expression.
 pub(crate) fn column_at(schema: &DFSchema, at: usize) -> Expr {
@@ -104,8 +106,7 @@ pub(crate) fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
 }
 
 pub(crate) fn any_expression(node: &LogicalPlan, holds: impl Fn(&Expr) -> bool) -> bool {
-    let walked =
-        node.apply_expressions(|expr| Ok(if holds(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
+    let walked = node.apply_exprs(|expr| Ok(if holds(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
     matches!(walked, Ok(TreeNodeRecursion::Stop))
 }
 

@@ -1,10 +1,10 @@
 //! Helpers for walking logical plans.
 
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::{any_expression, plain_column};
+use crate::tree::Walk;
 
 /// Splits off the projections, aliases and optionally filters at the top of a plan. Returns them, lowest first, and the plan
 /// below.

@@ -1,12 +1,13 @@
 //! Lets the operands of AND and OR guard each other.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::split_binary_owned;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, Operator, lit};
 
 use super::fallible::is_partial;
 use crate::normalize::balance::in_pairs;
+use crate::tree::Walk;
 
 /// Computes a partial operand of AND and OR only for the rows that the others leave undecided. In a filter, NULL is as good as
 /// false.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions_aggregate::min_max::min_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -14,6 +14,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::operands::Operand;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::percentile::percentile_cont;
 
 /// Computes an argument that can fail only for the rows that pass its call's FILTER.
@@ -49,12 +50,12 @@ fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>) -> bool {
 }
 
 fn rewrite_calls(plan: LogicalPlan, rewrite: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         if !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
             return Ok(Transformed::no(node));
         }
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-        node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(|part| rewrite(part, &schema))))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(|part| rewrite(part, &schema))))
     })?;
     Ok(done.data)
 }

@@ -13,7 +13,7 @@ use arrow::array::{Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -34,6 +34,7 @@ use crate::expr::fallible::{COMPILED_PARTIAL, is_partial};
 use crate::expr::kept_names::keep_names;
 use crate::expr::marks::Mark;
 use crate::expr::short_circuit::short_circuited;
+use crate::tree::{PlanWalk, Walk};
 
 /// The rule that puts compiled expressions into a query's plan. It runs last, once types and time zones are resolved.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl AnalyzerRule for CheckedExpressions {
     }
 
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
-        plan.transform_up_with_subqueries(|plan| {
+        plan.transform_up_nested(|plan| {
             let mut schema = merge_schema(&plan.inputs());
             if let LogicalPlan::TableScan(scan) = &plan {
                 schema.merge(&DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?);
@@ -72,7 +73,7 @@ impl AnalyzerRule for CheckedExpressions {
                 let expr = expr.transform_up(|expr| Ok(as_case(expr)))?.data;
                 expr.transform_down(|expr| self.compile(expr, &schema))
             };
-            plan.map_expressions(|expr| keep_names(&names, expr, &mut change))
+            plan.map_exprs(|expr| keep_names(&names, expr, &mut change))
         })
         .map(|done| done.data)
     }
@@ -81,7 +82,7 @@ impl AnalyzerRule for CheckedExpressions {
 /// Makes the operands of AND and OR guard those that can fail, in an optimized plan. DataFusion computes both for a whole batch; a
 /// job does too, but then retries the rows that fail one by one.
 pub(crate) fn guard_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         if let LogicalPlan::TableScan(mut scan) = node {
             scan.filters.retain(|filter| Mark::of(filter) != Some(Mark::TrueIfError));
             return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
@@ -100,7 +101,7 @@ pub(crate) fn guard_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
                 })
             })
         };
-        node.map_expressions(|expr| keep_names(&names, expr, &mut change))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut change))
     })?;
     Ok(done.data)
 }

@@ -9,12 +9,13 @@ use datafusion::logical_expr::{Distinct, DistinctOn, Expr, Filter, LogicalPlan, 
 
 use crate::bind::window_functions::window_function;
 use crate::expr::free_name;
+use crate::tree::PlanWalk;
 
 const RANK: &str = "__distinct_rank";
 
 /// Rewrites each `DISTINCT ON` of an analyzed plan.
 pub(crate) fn distinct_on_as_rank(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_down_with_subqueries(|node| match node {
+    let done = plan.transform_down_nested(|node| match node {
         LogicalPlan::Distinct(Distinct::On(distinct)) => ranked(distinct, false).map(Transformed::yes),
         LogicalPlan::Limit(mut limit) => {
             let LogicalPlan::Distinct(Distinct::On(distinct)) = limit.input.as_ref() else {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::functions_window::row_number::row_number;
 use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -15,6 +15,7 @@ use crate::expr::{any_expression, column_at, columns, project};
 use crate::parse::marker::marker;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 /// The start of the alias of such a table. The index of its event time follows.
 pub(crate) const TIMED_TABLE: &str = marker!("timed ");
@@ -23,7 +24,7 @@ const ORDER: [&str; 2] = [marker!("arrival"), marker!("event time")];
 
 /// Orders each such call by event time, then by arrival. They skip NULLs.
 pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
         if !any_expression(&node, |expr| expr.exists(|part| Ok(is_unordered(part))).unwrap_or(false)) {
             return Ok(Transformed::no(node));

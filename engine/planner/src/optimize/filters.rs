@@ -1,6 +1,6 @@
 //! Rules for filters: pushdown, and rebalancing of long conditions.
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Projection, lit};
@@ -13,6 +13,7 @@ use crate::bind::session_call;
 use crate::expr::clock::needs_time;
 use crate::expr::plain_column;
 use crate::normalize::balance::in_pairs;
+use crate::tree::Walk;
 
 /// The maximum node count to which a condition may grow when pushed through a projection or into another filter.
 const PUSHED_PARTS_MAX: usize = 1000;

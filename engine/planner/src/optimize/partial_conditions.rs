@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, find_valid_equijoin_key_pair, merge_schema, split_conjunction};
 use datafusion::logical_expr::{
@@ -23,6 +23,7 @@ use crate::expr::plans::reads;
 use crate::expr::{any_expression, is_in};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 /// Wraps `PushDownFilter`.
 #[derive(Debug)]
@@ -264,7 +265,7 @@ fn with_join_conditions(plan: LogicalPlan, conditions: Vec<Expr>) -> LogicalPlan
 /// Computes a key that can fail only for the rows that pass the join's conditions on their own side. Such conditions remain on
 /// the outer side of an outer join.
 pub(crate) fn guard_join_keys(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Join(mut join) = node else { return Ok(Transformed::no(node)) };
         let (mut is_changed, rejects_nulls) = (false, join.null_equality == NullEquality::NullEqualsNothing);
         for (key, side) in join.on.iter_mut().flat_map(|(left, right)| [(left, &join.left), (right, &join.right)]) {
@@ -285,10 +286,10 @@ pub(crate) fn guard_join_keys(plan: LogicalPlan, rules: &LogicalRules) -> Result
 /// Removes a mark from all conditions of a plan.
 pub(crate) fn unmarked(plan: LogicalPlan, mark: Mark) -> Result<LogicalPlan> {
     let has_mark = |expr: &Expr| expr.exists(|part| Ok(Mark::of(part) == Some(mark))).unwrap_or(true);
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let has_conditions = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_) | LogicalPlan::TableScan(_));
         match has_conditions && any_expression(&node, has_mark) {
-            true => node.map_expressions(|expr| mark.remove(expr)),
+            true => node.map_exprs(|expr| mark.remove(expr)),
             false => Ok(Transformed::no(node)),
         }
     })?;
@@ -307,7 +308,7 @@ impl OptimizerRule for KeepPartialKeysInPlace {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let guards = || LogicalRules::of(&config.options()).uses(PlanRule::GuardedExpressions);
-        let marked = plan.transform_up_with_subqueries(|node| match node {
+        let marked = plan.transform_up_nested(|node| match node {
             LogicalPlan::Filter(mut filter) => {
                 let stays = |part: &Expr| meets_keyed_join(part, &filter.input) && is_partial(part, filter.input.schema());
                 let parts = split_conjunction(&filter.predicate);
@@ -357,7 +358,7 @@ impl OptimizerRule for KeepConditionsWhole {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let marked = plan.transform_up_with_subqueries(|node| match node {
+        let marked = plan.transform_up_nested(|node| match node {
             LogicalPlan::Filter(mut filter)
                 if repeats_partial_step(&filter) && LogicalRules::of(&config.options()).uses(PlanRule::GuardedExpressions) =>
             {

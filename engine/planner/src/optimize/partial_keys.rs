@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan};
@@ -18,9 +18,10 @@ use crate::expr::fallible::{has_partial_subquery, is_partial};
 use crate::expr::is_in;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 pub(crate) fn filter_first(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Filter(filter) = &node else { return Ok(Transformed::no(node)) };
         let (conditions, schema) = (split_conjunction(&filter.predicate), filter.input.schema());
         let (mut input, mut rest) = (filter.input.as_ref().clone(), Vec::new());

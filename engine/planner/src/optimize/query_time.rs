@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
@@ -13,6 +13,7 @@ use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::expr::clock::time_function;
 use crate::expr::kept_names::keep_names;
+use crate::tree::{PlanWalk, Walk};
 
 /// Replaces all current-time functions with the same constant.
 #[derive(Debug)]
@@ -33,9 +34,9 @@ impl AnalyzerRule for Present {
             }
             _ => Err(external(Diagnostic::new(Code::Unsupported, "watermarks are only available in jobs").hint("use max(time)"))),
         };
-        plan.transform_up_with_subqueries(|plan| {
+        plan.transform_up_nested(|plan| {
             let names = NamePreserver::new(&plan);
-            plan.map_expressions(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(constant)))
+            plan.map_exprs(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(constant)))
         })
         .data()
     }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result, internal_err};
 use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -24,6 +24,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, column_at, columns, is_in, plain_column, project};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 /// The type of the column that [`RowOrder`] adds.
 pub(crate) const ORDER_TYPE: DataType = DataType::Decimal128(38, 0);
@@ -106,7 +107,7 @@ impl UserDefinedLogicalNodeCore for RowOrder {
 
 /// Orders each such call. They skip NULLs, as in Flink.
 pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
         if !any_expression(&node, |expr| expr.exists(|part| Ok(is_unordered(part))).unwrap_or(false))
             || !rules.uses(PlanRule::ValuesByEventTime)

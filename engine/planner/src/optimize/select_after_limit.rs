@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, Projection, Sort};
 
@@ -12,6 +12,7 @@ use crate::expr::plans::peel;
 use crate::expr::{column_at, free_name, project, references};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::Walk;
 
 pub(crate) fn postpone(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
     let done = plan.transform_up(|node| {

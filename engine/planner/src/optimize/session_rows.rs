@@ -22,10 +22,11 @@ use crate::expr::plans::{follow, peel, reads};
 use crate::expr::{column_at, columns, free_name, plain_column};
 use crate::operators::window::Refusal;
 use crate::parse::window::WINDOW_COLUMNS;
+use crate::tree::PlanWalk;
 
 /// Replaces each session node with plain steps.
 pub(crate) fn expand(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_down_with_subqueries(|node| {
+    let done = plan.transform_down_nested(|node| {
         if let LogicalPlan::Aggregate(aggregate) = &node
             && let (steps, below) = peel(&aggregate.input, true)
             && let Some(session) = as_session(below).filter(|session| session.keys.is_none())

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::TableSource;
 use datafusion::logical_expr::{LogicalPlan, SubqueryAlias, TableScan};
 
@@ -18,6 +18,7 @@ use crate::bind::window_call::WindowTvf;
 use crate::error::Span;
 use crate::settings::ViewSharing;
 use crate::time::Zone;
+use crate::tree::{PlanWalk, Walk};
 
 impl ViewSharing {
     /// Whether views are shared in a job with these optimized plans.
@@ -71,7 +72,7 @@ impl SharedViews {
 
     /// Replaces the shared views in `analyzed` with streams. Appends views read for the first time to `first`, innermost first.
     pub(crate) fn cut_out(&mut self, analyzed: LogicalPlan, first: &mut Vec<SharedView>) -> Result<LogicalPlan> {
-        let done = analyzed.transform_up_with_subqueries(|node| {
+        let done = analyzed.transform_up_nested(|node| {
             let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
             let Some(view) = scan.source.downcast_ref::<View>().filter(|view| view.zone == self.zone) else {
                 return Ok(Transformed::no(node));

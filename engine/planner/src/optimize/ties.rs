@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr, WindowFrameUnits};
 
 use crate::expr::plans::peel;
+use crate::tree::Walk;
 
 /// PARTITION BY and ORDER BY.
 type Order<'p> = (&'p [Expr], &'p [SortExpr]);

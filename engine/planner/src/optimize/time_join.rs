@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DFSchemaRef, DataFusionError, JoinType, Result, TableReference};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{
@@ -20,6 +20,7 @@ use crate::expr::literal;
 use crate::normalize::time_join::LOOKUP;
 use crate::parse::lookup_hint::LookupHint;
 use crate::parse::time_join::MARKER;
+use crate::tree::{PlanWalk, Walk};
 
 /// How the join was written.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -135,7 +136,7 @@ impl UserDefinedLogicalNodeCore for TimeJoin {
 
 /// Turns the marked joins of an analyzed plan into [`TimeJoin`]s.
 pub(crate) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let lifted = plan.transform_up_with_subqueries(|node| {
+    let lifted = plan.transform_up_nested(|node| {
         if let LogicalPlan::Join(join) = &node
             && let Some(filter) = &join.filter
             && filter.exists(|part| Ok(marked(part).is_some()))?

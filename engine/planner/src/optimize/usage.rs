@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
 
 use crate::bind::context::Leaf;
 use crate::bind::views::View;
 use crate::expr::field_access;
+use crate::tree::{PlanWalk, Walk};
 
 /// Limits the depth of [`TableUsage::filter`].
 const FILTERED_READERS_MAX: usize = 32;
@@ -73,7 +74,7 @@ pub(crate) fn collect(plan: &LogicalPlan, usages: &mut BTreeMap<String, TableUsa
 pub(crate) fn reads(plan: &LogicalPlan, name: &str) -> bool {
     fn search(plan: &LogicalPlan, name: &str, seen: &mut HashSet<*const View>) -> bool {
         let mut found = false;
-        let walked = plan.apply_with_subqueries(|node| {
+        let walked = plan.apply_nested(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 found = match scan.source.downcast_ref::<View>() {
                     Some(view) => seen.insert(std::ptr::from_ref(view)) && search(view.plan(), name, seen),

@@ -19,13 +19,14 @@ use crate::error::{Code, Diagnostic};
 use crate::expr::{column_at, columns, project};
 use crate::operators::window::{Refusal, WINDOW_TIME_BEFORE_END_US, WindowCursor, WindowSpec};
 use crate::parse::window::WINDOW_COLUMNS;
+use crate::tree::PlanWalk;
 
 /// The maximum number of windows per row. Those of a whole batch are held in memory at once.
 const WINDOWS_PER_ROW_MAX: usize = 1500;
 
 /// Replaces each window function with plain steps.
 pub(crate) fn expand(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Extension(extension) = &node else { return Ok(Transformed::no(node)) };
         let Some(window) = extension.node.as_any().downcast_ref::<WindowTvf>() else { return Ok(Transformed::no(node)) };
         rows(window, &node).map(Transformed::yes)

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
@@ -46,6 +45,7 @@ use crate::stream::plan::StreamNode;
 use crate::stream::plan::StreamPlan;
 use crate::stream::program::WrapSource;
 use crate::time::Zone;
+use crate::tree::Walk;
 
 /// Builds the stream plan of one job.
 pub(crate) struct Builder<'t> {

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 
 use super::builder::Builder;
@@ -13,6 +12,7 @@ use crate::normalize::state_ttl;
 use crate::operators::expiry::ExpiryPlan;
 use crate::parse::interval;
 use crate::stream::plan::Retention;
+use crate::tree::Walk;
 
 /// The hints of a job, by the aliases that stand for them.
 #[derive(Debug, Default)]

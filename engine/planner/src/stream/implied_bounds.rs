@@ -5,7 +5,6 @@ use std::cell::Cell;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::functions::core::expr_fn::get_field;
 use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, lit};
@@ -18,6 +17,7 @@ use crate::bind::window_value::TIME_OF_WINDOW;
 use crate::error::Result;
 use crate::expr::{column_at, columns, free_name, literal};
 use crate::ids::NodeId;
+use crate::tree::Walk;
 
 /// The parts of a job that read an operator with an implied bound. They may get time columns that plan version 1 doesn't give them.
 #[derive(Default)]

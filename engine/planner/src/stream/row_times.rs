@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result as PlanResult};
 use datafusion::logical_expr::{Expr, ExprSchemable, Projection};
 use tiderace_base::key::KeyCodec;
@@ -20,6 +20,7 @@ use crate::expr::{clock, column_at, columns, free_name, references};
 use crate::functions::builtin;
 use crate::operators::chain::{EPOCH_TIME_COLUMN, time_fields};
 use crate::runtime::graph::Route;
+use crate::tree::Walk;
 
 /// `PROCTIME()` is left out, as windows and joins expect its value to be the present.
 fn is_current_time(expr: &Expr) -> bool {

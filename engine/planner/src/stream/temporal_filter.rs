@@ -1,7 +1,6 @@
 //! Plans filters. Each condition that compares a row with the current time becomes an operator.
 
 use arrow::datatypes::{DataType, Schema};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::utils::{conjunction, disjunction, split_binary, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, binary_expr, lit};
@@ -25,6 +24,7 @@ use crate::stream::plan::NodeInfo;
 use crate::stream::plan::Retention;
 use crate::stream::plan::StateBound;
 use crate::stream::plan::StreamPlan;
+use crate::tree::Walk;
 
 /// Functions that are monotonic in their time argument, with that argument's index.
 const GROWING: &[(&str, usize)] = &[

@@ -7,7 +7,6 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Fields, SchemaRef};
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
@@ -17,6 +16,7 @@ use super::rust::RustFunction;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::{VALUE_BYTES_MAX, longest_value};
+use crate::tree::Walk;
 
 /// What computes a function's values.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, make_array};
 use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::take_function_args;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -16,6 +16,8 @@ use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable, LogicalPlan, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, Volatility,
 };
+
+use crate::tree::{PlanWalk, Walk};
 
 const NAME: &str = "compared_floats";
 
@@ -91,10 +93,10 @@ pub(super) fn with_normalized_operands(expr: Expr, schema: &DFSchema) -> Result<
 
 /// The same for an optimized batch query, and for its sort keys.
 pub(crate) fn normalized_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
         let is_sort = matches!(node, LogicalPlan::Sort(_));
-        node.map_expressions(|expr| {
+        node.map_exprs(|expr| {
             let name = names.save(&expr);
             let done = normalized(expr, &schema)?;
             let done = if is_sort { done.transform_data(|key| operand(key, &schema, false))? } else { done };

@@ -2,7 +2,7 @@
 //! it would cast (`CASE WHEN id`, `FILTER (WHERE id)`), though it refuses them in WHERE.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
@@ -10,10 +10,11 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::parse::types::data_type_name;
+use crate::tree::{PlanWalk, Walk};
 
 /// Checks every expression of a plan. Must run before analysis, which inserts the casts.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
-    plan.apply_with_subqueries(|node| {
+    plan.apply_nested(|node| {
         if let LogicalPlan::Aggregate(aggregate) = node {
             for key in &aggregate.group_expr {
                 if key.exists(|part| Ok(matches!(part, Expr::AggregateFunction(_))))? {
@@ -25,7 +26,7 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
             }
         }
         let schema = merge_schema(&node.inputs());
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             expr.apply(|part| {
                 match part {
                     Expr::Case(case) if case.expr.is_none() => {

@@ -1,7 +1,7 @@
 //! DataFusion folds constant integer arithmetic to a wrapped value, so overflow is rejected before that.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -9,6 +9,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::parse::types::data_type_name;
+use crate::tree::{PlanWalk, Walk};
 
 /// Rejects overflow in constant integer arithmetic, before `SimplifyExpressions` folds it to a wrapped value.
 ///
@@ -38,7 +39,7 @@ impl OptimizerRule for CheckConstants {
 
 fn check_constants(plan: &LogicalPlan) -> Result<()> {
     plan.apply(|node| {
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             constant(expr)?;
             Ok(TreeNodeRecursion::Continue)
         })

@@ -2,7 +2,7 @@
 //! test must read the column. [`hide`] hides it from the simplifier, and [`restore`] puts it back.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, DFSchemaRef, DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
@@ -11,6 +11,7 @@ use datafusion::logical_expr::{
 
 use crate::expr;
 use crate::expr::kept_names::keep_names;
+use crate::tree::{PlanWalk, Walk};
 
 /// Hides the operands of `IS NULL` and `IS NOT NULL` that can't be NULL by their declaration.
 pub(crate) fn hide(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -62,11 +63,11 @@ pub(crate) fn restore(plan: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Changes the expressions of all nodes from the leaves up, and keeps the names of their columns.
 fn rewrite(plan: LogicalPlan, change: &mut dyn FnMut(Expr, &[DFSchemaRef]) -> Result<Transformed<Expr>>) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let names = NamePreserver::new(&node);
         let inputs: Vec<DFSchemaRef> = node.inputs().iter().map(|input| input.schema().clone()).collect();
         let mut whole = |expr: Expr| expr.transform_up(|part| change(part, &inputs));
-        let node = node.map_expressions(|expr| keep_names(&names, expr, &mut whole))?;
+        let node = node.map_exprs(|expr| keep_names(&names, expr, &mut whole))?;
         if node.transformed { node.map_data(LogicalPlan::recompute_schema) } else { Ok(node) }
     })?;
     Ok(done.data)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::take_function_args;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
@@ -16,6 +16,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, is_in};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 const NAME: &str = "or_null";
 
@@ -29,12 +30,12 @@ pub(crate) fn declare_nullable(plan: LogicalPlan, rules: &LogicalRules) -> Resul
             false => Transformed::no(part),
         })
     };
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         if !any_expression(&node, is_in) {
             return Ok(Transformed::no(node));
         }
         let names = NamePreserver::new(&node);
-        node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(wrap)))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(wrap)))
     })?;
     Ok(done.data)
 }

@@ -1,10 +1,12 @@
 //! DataFusion can't evaluate some of its functions, such as `coalesce`: it relies on its simplifier to rewrite them. Computed columns
 //! and watermarks are compiled without the optimizer.
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+
+use crate::tree::Walk;
 
 const NAMES: [&str; 7] = ["coalesce", "nvl", "nvl2", "arrow_cast", "arrow_try_cast", "cast_to_type", "try_cast_to_type"];
 

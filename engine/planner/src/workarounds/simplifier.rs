@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::utils::take_function_args;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -31,6 +31,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, literal};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 /// Wraps `SimplifyExpressions`.
 #[derive(Debug)]
@@ -56,12 +57,12 @@ impl OptimizerRule for ExactSimplifier {
             return self.0.rewrite(plan, config);
         }
         let (schema, names) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan));
-        let hidden = plan.clone().map_expressions(|expr| keep_names(&names, expr, &mut |expr| with_shields(expr, &schema)))?;
+        let hidden = plan.clone().map_exprs(|expr| keep_names(&names, expr, &mut |expr| with_shields(expr, &schema)))?;
         let plain = self.0.rewrite(plan, config);
         if !hidden.transformed {
             return plain;
         }
-        let exact = self.0.rewrite(hidden.data, config)?.data.map_expressions(without_shields)?.data;
+        let exact = self.0.rewrite(hidden.data, config)?.data.map_exprs(without_shields)?.data;
         let exprs =
             |plan: &LogicalPlan| plan.expressions().into_iter().map(|expr| expr.unalias_nested().data).collect::<Vec<_>>();
         let differs = !plain.as_ref().is_ok_and(|plain| exprs(&plain.data) == exprs(&exact));

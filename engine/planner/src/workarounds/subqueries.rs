@@ -1,10 +1,10 @@
 //! DataFusion's `IN (SELECT …)` can be false where it should be NULL, and its correlated aggregates lose their row over no input.
 //! Batch queries use our own rewrite for all but uncorrelated scalar subqueries.
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use crate::expr::any_expression;
+use crate::tree::Walk;
 
 /// Whether a node reads an outer query, or has EXISTS, IN, ANY or ALL of a subquery.
 pub(crate) fn is_unreliable(node: &LogicalPlan) -> bool {

@@ -7,6 +7,8 @@ use datafusion::common::{FunctionalDependencies, Result};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
+use crate::tree::PlanWalk;
+
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
 /// The rules that act on keys.
@@ -29,7 +31,7 @@ impl OptimizerRule for ForgetKeys {
 
     fn rewrite(&self, plan: LogicalPlan, _config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let mut has_forgotten = false;
-        plan.transform_up_with_subqueries(|node| match node {
+        plan.transform_up_nested(|node| match node {
             LogicalPlan::Unnest(mut unnest) if !unnest.schema.functional_dependencies().is_empty() => {
                 has_forgotten = true;
                 let schema = Arc::unwrap_or_clone(unnest.schema);
@@ -48,7 +50,7 @@ impl OptimizerRule for ForgetKeys {
 mod tests {
     #[test]
     fn datafusion_still_keeps_keys_behind_unnest() {
-        use datafusion::common::tree_node::TreeNode;
+        use crate::tree::Walk;
 
         let sql = "SELECT k, unnest(l) FROM (SELECT k, make_array(1, count(*)) AS l FROM (VALUES (1)) t(k) GROUP BY k)";
         let state = datafusion::prelude::SessionContext::new().state();

@@ -1,7 +1,7 @@
 //! DataFusion's cast keeps the metadata that marks a column as JSON, so a client would get `json` for `document::text`.
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -9,10 +9,11 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, binar
 
 use crate::expr::kept_names::keep_names;
 use crate::parse::types::{JSON, TYPE_METADATA};
+use crate::tree::{PlanWalk, Walk};
 
 /// Appends an empty text to such casts, which drops the mark. Coercion updates the schemas.
 pub(super) fn unmark(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
         let mut change = |expr: Expr| {
             expr.transform_up(|part| match casts_json_to_text(&part, &schema) {
@@ -20,7 +21,7 @@ pub(super) fn unmark(plan: LogicalPlan) -> Result<LogicalPlan> {
                 false => Ok(Transformed::no(part)),
             })
         };
-        node.map_expressions(|expr| keep_names(&names, expr, &mut change))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut change))
     });
     Ok(done?.data)
 }

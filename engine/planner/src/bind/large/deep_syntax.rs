@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -23,6 +23,7 @@ use datafusion::logical_expr::{
 use sqlparser::ast::{self, BinaryOperator, Query, Value, VisitMut, VisitorMut};
 
 use crate::parse::walk;
+use crate::tree::{PlanWalk, Walk};
 
 /// How many levels of an expression the planner sees at once.
 const DEPTH: usize = 32;
@@ -199,9 +200,9 @@ fn put_together(expr: Expr) -> Result<Transformed<Expr>> {
 
 /// Restores the plan's original expressions.
 pub(crate) fn whole(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let names = NamePreserver::new(&node);
-        node.map_expressions(|expr| {
+        node.map_exprs(|expr| {
             let has_part = expr.exists(|part| {
                 Ok(matches!(part, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Part>().is_some()))
             })?;

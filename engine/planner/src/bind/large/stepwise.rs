@@ -15,7 +15,7 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -36,6 +36,7 @@ use crate::normalize::balance::in_pairs;
 use crate::parse::types::with_time_digits;
 use crate::settings::logical_rules::LogicalRules;
 use crate::time::Zone;
+use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::simplifier;
 
 /// Expressions up to this depth are planned as they are.
@@ -56,9 +57,9 @@ pub(crate) fn analyze(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone
 
 /// Splits the deep expressions of a plan into steps.
 pub(crate) fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         let mut has_deep = false;
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             has_deep = has_deep || is_deeper(expr, DEPTH_MAX);
             Ok(if has_deep { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
@@ -68,7 +69,7 @@ pub(crate) fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) ->
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let cutter = Cutter { schema: &schema, config, zone, is_settled: false };
-        let done = node.map_expressions(|expr| {
+        let done = node.map_exprs(|expr| {
             if !is_deeper(&expr, DEPTH_MAX) {
                 return Ok(Transformed::no(expr));
             }

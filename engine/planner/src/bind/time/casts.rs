@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast};
 
@@ -14,6 +14,7 @@ use crate::functions::{
     INTERVAL_TEXT, WRITTEN_TIME, as_written, builtin, cuts_times, read_instant, time_cut, time_text, with_seconds, written_time,
 };
 use crate::parse::types::{TIME_DIGITS_MAX, UTC, time_digits, timestamp};
+use crate::tree::Walk;
 
 /// A cast's target field, reduced to its type.
 fn plain(field: &FieldRef) -> FieldRef {

@@ -18,7 +18,7 @@ pub(crate) mod zones;
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -32,6 +32,7 @@ use super::similar_to::similar_to;
 use crate::expr::kept_names::keep_names;
 use crate::settings::edition::Edition;
 use crate::time::Zone;
+use crate::tree::{PlanWalk, Walk};
 
 /// The rule, for a session in `zone`.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +47,7 @@ impl AnalyzerRule for TimeRules {
 
     fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
         let edition = Edition::of(config);
-        plan.transform_up_with_subqueries(|plan| self.node(plan, edition)).map(|done| done.data)
+        plan.transform_up_nested(|plan| self.node(plan, edition)).map(|done| done.data)
     }
 }
 
@@ -65,7 +66,7 @@ impl TimeRules {
             };
             if is_projection { done.transform_data(|expr| declare_digits(expr, &schema)) } else { Ok(done) }
         };
-        let done = plan.map_expressions(|expr| keep_names(&names, expr, &mut change))?;
+        let done = plan.map_exprs(|expr| keep_names(&names, expr, &mut change))?;
         let done = match edition {
             Edition::First => done,
             _ => done.map_data(|plan| group_by_length(plan, &schema))?,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Fields, Schema};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::planner::ContextProvider;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Case, Expr, ExprSchemable, ScalarUDF, ident};
@@ -24,6 +24,7 @@ use crate::normalize::{self, synonyms};
 use crate::parse::function::{self, Definition, IMMUTABLE, LANGUAGE, STRICT, Typed};
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::{names, types, walk};
+use crate::tree::Walk;
 use crate::user_functions::call::any_arguments;
 use crate::user_functions::{Provided, table_row};
 use crate::workarounds::scalar_calls;

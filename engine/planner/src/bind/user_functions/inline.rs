@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -20,6 +20,7 @@ use crate::expr::kept_names::keep_names;
 use crate::expr::short_circuit::short_circuited;
 use crate::expr::{any_expression, literal, project, unqualified};
 use crate::parse::marker::marker;
+use crate::tree::{PlanWalk, Walk};
 use crate::user_functions::call::{Implementation, UserCall};
 
 /// Resolves the calls, types and time zones of a plan.
@@ -27,12 +28,12 @@ type Analyze<'a> = &'a dyn Fn(LogicalPlan) -> Result<LogicalPlan>;
 
 pub(crate) fn replace_calls(plan: LogicalPlan, analyze: Analyze<'_>) -> Result<LogicalPlan> {
     let has_call = |expr: &Expr| expr.exists(|part| Ok(Declared::called_by(part).is_some())).unwrap_or(true);
-    let done = plan.transform_up_with_subqueries(|node| {
+    let done = plan.transform_up_nested(|node| {
         if !any_expression(&node, has_call) {
             return Ok(Transformed::no(node));
         }
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-        node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| replace_in(expr, &schema, analyze)))
+        node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| replace_in(expr, &schema, analyze)))
     });
     done.data()
 }

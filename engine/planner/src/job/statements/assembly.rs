@@ -31,6 +31,7 @@ use crate::stream::op::StreamOp;
 use crate::stream::plan::StateBound;
 use crate::stream::plan::StreamPlan;
 use crate::stream::temporal_filter;
+use crate::tree::PlanWalk;
 
 #[derive(Default)]
 pub(crate) struct Assembled {
@@ -233,7 +234,7 @@ fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::co
         let is_read = matches!(&output.destination, Destination::Shared { name, .. } if read.contains(name));
         if is_read || statements.contains(&output.span) {
             all.insert(output.span);
-            output.plan.apply_with_subqueries(|node| {
+            output.plan.apply_nested(|node| {
                 if let LogicalPlan::TableScan(scan) = node {
                     read.extend(scan.source.downcast_ref::<Leaf>().map(|leaf| leaf.name.clone()));
                 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat;
 use arrow::datatypes::{FieldRef, Schema};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::{SingleRowListArrayBuilder, take_function_args};
 use datafusion::common::{Result, ScalarValue, resources_err};
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -17,6 +17,7 @@ use datafusion::physical_plan::PhysicalExpr;
 use tiderace_base::batch::values_bytes;
 
 use super::Budget;
+use crate::tree::Walk;
 
 /// The limit on the intermediate values of several rows. Those of a single row may use the whole pool.
 const SLICE_BYTES_MAX: usize = 1 << 20;

@@ -1,12 +1,13 @@
 //! Limits the size of a client's logical plan. A short query can have a huge one, as each level can double an expression or a type.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
+use crate::tree::{PlanWalk, Walk};
 
 /// Operators, operands, columns and their fields.
 pub(crate) const TERMS_MAX: usize = 100_000;
@@ -22,7 +23,7 @@ pub(crate) fn too_large() -> Diagnostic {
 
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut terms = Terms(0);
-    plan.apply_with_subqueries(|node| terms.add_node(node)).map(drop)
+    plan.apply_nested(|node| terms.add_node(node)).map(drop)
 }
 
 pub(super) fn check_node(node: &LogicalPlan) -> Result<()> {
@@ -39,7 +40,7 @@ impl Terms {
 
     fn add_node(&mut self, node: &LogicalPlan) -> Result<TreeNodeRecursion> {
         node.schema().fields().iter().try_for_each(|field| self.add_type(field.data_type()))?;
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             expr.apply(|part| {
                 check_centroids(part)?;
                 self.add(1 + part.as_literal().map_or(0, ScalarValue::size) / TERM_BYTES)

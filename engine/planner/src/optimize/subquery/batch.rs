@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{ExprSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Aggregate, Expr, JoinType, LogicalPlan, LogicalPlanBuilder};
@@ -20,6 +20,7 @@ use crate::expr::fallible::has_partial_subquery;
 use crate::expr::{self, any_expression};
 use crate::optimize::aggregate_calls::guard_filtered_arguments;
 use crate::settings::logical_rules::LogicalRules;
+use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::set_operation_counts::{counts_rows, numbered};
 use crate::workarounds::subqueries::is_unreliable;
 
@@ -34,18 +35,18 @@ impl AnalyzerRule for BatchJoins {
 
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         let fresh = Fresh::for_batch();
-        let search = plan.apply_with_subqueries(|node| {
+        let search = plan.apply_nested(|node| {
             Ok(if needs_own_decorrelation(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
         let plans_all = search == TreeNodeRecursion::Stop;
         // A FILTER must guard a subquery before that becomes a join.
         let plan = if plans_all { guard_filtered_arguments(plan, &LogicalRules::default())? } else { plan };
-        let done = plan.transform_up_with_subqueries(|node| match node {
+        let done = plan.transform_up_nested(|node| match node {
             LogicalPlan::Join(join) if counts_rows(&join) => numbered(join).map(Transformed::yes),
             node if plans_all => predicates::as_joins(node, &fresh),
             node => Ok(Transformed::no(node)),
         })?;
-        Ok(done.data.transform_up_with_subqueries(with_distinct_flags)?.data)
+        Ok(done.data.transform_up_nested(with_distinct_flags)?.data)
     }
 }
 

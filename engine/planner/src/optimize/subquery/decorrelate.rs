@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DataFusionError, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
@@ -28,6 +28,7 @@ use crate::optimize::distinct_on::distinct_on_as_rank;
 use crate::optimize::join_condition::equality;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
+use crate::tree::{PlanWalk, Walk};
 
 /// Generates table and column names that are unique within a query.
 pub(crate) struct Fresh {
@@ -347,8 +348,8 @@ fn counts(call: &Expr) -> bool {
 /// The columns of outer queries that `plan` reads.
 pub(crate) fn outer_columns(plan: &LogicalPlan) -> Result<BTreeSet<Column>> {
     let mut columns = BTreeSet::new();
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
+    plan.apply_nested(|node| {
+        node.apply_exprs(|expr| {
             expr.apply(|part| {
                 if let Expr::OuterReferenceColumn(_, column) = part {
                     columns.insert(column.clone());

@@ -3,7 +3,7 @@
 //! A join computes a subquery for all keys and all outer rows. So such an expression either moves above the join, or is wrapped in
 //! a CASE on the conditions under which it is needed.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Expr, JoinType, LogicalPlan, Operator, lit, when};
@@ -14,6 +14,7 @@ use crate::expr::any_expression;
 use crate::expr::fallible::{has_partial_subquery, is_partial, is_partial_node, partial_steps};
 use crate::expr::plans::peel;
 use crate::optimize::join_condition::equality;
+use crate::tree::Walk;
 
 /// Whether `expr` computes some of its operands only for some rows.
 pub(super) fn is_conditional(expr: &Expr) -> bool {

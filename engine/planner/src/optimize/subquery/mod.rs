@@ -9,18 +9,19 @@ mod outer_copy;
 pub(crate) mod predicates;
 pub(crate) mod single_value;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, Result};
 use datafusion::logical_expr::{Join, JoinConstraint, JoinType, LogicalPlan};
 
 use self::decorrelate::{Fresh, correlation, outer_columns, unsupported};
 use super::set_operation;
 use crate::settings::logical_rules::LogicalRules;
+use crate::tree::{PlanWalk, Walk};
 
 /// Turns subqueries into joins, and INTERSECT and EXCEPT into nodes of their own. Runs before any other rule.
 pub(crate) fn to_joins(plan: LogicalPlan, rules: LogicalRules) -> Result<LogicalPlan> {
     let fresh = Fresh::new(rules);
-    let done = plan.transform_up_with_subqueries(|node| match node {
+    let done = plan.transform_up_nested(|node| match node {
         // So far, only set operations have become such joins.
         LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => {
             set_operation::instead_of(&join).map(Transformed::yes)

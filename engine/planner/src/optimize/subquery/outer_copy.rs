@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use datafusion::optimizer::{OptimizerContext, OptimizerRule};
@@ -13,6 +12,7 @@ use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::expr::{any_expression, project, varies_by_call};
 use crate::settings::version::PlanRule;
+use crate::tree::Walk;
 
 /// Each copy can double the plan. A job merges equal subplans again, but a batch query runs them all.
 const JOB_NODES_MAX: usize = 500_000;

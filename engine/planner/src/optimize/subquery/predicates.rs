@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::expr_fn::{count, first_value, min};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
@@ -28,6 +28,7 @@ use crate::expr::fallible::{has_partial_subquery, is_partial};
 use crate::expr::kept_names::keep_names;
 use crate::expr::{any_expression, column_at, is_in, project, subquery_of};
 use crate::operators::aggregate::AggregateFunction;
+use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::empty_subquery;
 
 /// Whether the operand of IN, ANY or ALL contains another subquery.
@@ -76,7 +77,7 @@ fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
 fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
     let mut outer = Outer::new(node.inputs()[0].clone(), fresh);
     let names = NamePreserver::new(&node);
-    let node = node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
+    let node = node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
     node.map_children(|_| Ok(Transformed::yes(outer.plan.clone())))?.data.recompute_schema()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, GroupingSet, bitwise_and, cast, lit};
 
@@ -14,6 +14,7 @@ use crate::stream::emission::Emission;
 use crate::stream::properties::Stream;
 use crate::stream::row_identity;
 use crate::stream::sql_text::spell;
+use crate::tree::Walk;
 
 /// The maximum number of keys across all sets. Each takes one bit of a set's id.
 const KEYS_MAX: usize = 63;

@@ -1,7 +1,7 @@
 //! `x / (SELECT count(*) FROM b WHERE b.k = a.k)`: the count is 0 until `b` has a row for the key, but a job must not fail because
 //! one source is ahead of the other. A row that fails for want of a partner waits until it has one, or until the input ends.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchemaRef, ScalarValue};
 use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{Expr, lit, when};
@@ -19,6 +19,7 @@ use crate::stream::join::partial_functions::may_fail;
 use crate::stream::plan::StreamNode;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::rank::Partitioned;
+use crate::tree::Walk;
 
 /// The maximum node count of the condition that finds the failing rows. With each step it can double.
 const PARTS_MAX: usize = 1000;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, ident};
 
 use crate::bind::table::PlannedTable;
@@ -13,6 +13,7 @@ use crate::compile::physical;
 use crate::connect::composite::{Declaration, DeclaredColumn, TimeExprs};
 use crate::expr::{clock, unqualified};
 use crate::functions::{cuts_times, time_cut};
+use crate::tree::Walk;
 
 /// `read`: the columns that the source delivers. `watermark`: the time column, and the watermark over all columns.
 pub(super) fn declaration(table: &PlannedTable, read: &Schema, watermark: Option<(usize, Expr)>) -> Result<Declaration> {

@@ -1,6 +1,6 @@
 //! Finds the columns of a query that follow from a table's primary key alone, so that a deleted key tells which row to delete.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, plan_datafusion_err};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -9,6 +9,7 @@ use super::row_keys::{declared_key, exact_column, keeps_rows, shared_query};
 use crate::expr::clock;
 use crate::optimize::time_join::TimeJoin;
 use crate::stream::builder::Builder;
+use crate::tree::Walk;
 
 /// One path from a table with a primary key to the rows of a query. Expressions read the table's key columns.
 #[derive(Clone, Debug)]

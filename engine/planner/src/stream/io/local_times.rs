@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef, Schema};
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
@@ -17,6 +17,7 @@ use crate::ids::NodeId;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::time::Zone;
+use crate::tree::Walk;
 
 /// Marks the columns of a sink's node. Column `n` of `query` is written to column `columns[n]` of the target.
 pub(crate) fn mark(builder: &mut Builder<'_>, node: NodeId, query: &LogicalPlan, target: &Target, columns: &[usize]) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, Operator};
 
@@ -34,6 +34,7 @@ use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::stream::row_identity;
 use crate::stream::sql_text::{Names, own_names, spell};
 use crate::time::WatermarkSpec;
+use crate::tree::Walk;
 
 /// The tables of a job, their usage, and the sources built so far.
 pub(crate) struct Tables<'t> {

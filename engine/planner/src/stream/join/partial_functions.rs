@@ -1,6 +1,6 @@
 //! Expressions that may fail, around a join.
 
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{BinaryExpr, Expr, Join, LogicalPlan, Operator, binary_expr};
 
 use crate::bind::context::{Leaf, LeafKind};
@@ -21,6 +21,7 @@ use crate::stream::io::row_keys;
 use crate::stream::plan::Edge;
 use crate::stream::properties::Stream;
 use crate::stream::sql_text::{Names, spell};
+use crate::tree::{PlanWalk, Walk};
 use crate::user_functions::call::UserCall;
 
 /// A filter's condition. A table that skips its bad rows, or sends them to a dead-letter table, still does so for a condition
@@ -70,7 +71,7 @@ pub(crate) fn explain_keys(builder: &mut Builder<'_>, node: NodeId, keys: &[Expr
 /// The same hint for the errors of an optimized batch query, if one of its joins has such keys.
 pub(crate) fn explain_batch_keys(plan: &LogicalPlan) -> Option<String> {
     let mut names = Vec::new();
-    let visited = plan.apply_with_subqueries(|node| {
+    let visited = plan.apply_nested(|node| {
         if let LogicalPlan::Join(join) = node
             && (join.on.len() > 1 || join.filter.is_some())
         {

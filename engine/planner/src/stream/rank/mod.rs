@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr};
 
@@ -34,6 +33,7 @@ use crate::stream::op::StreamOp;
 use crate::stream::plan::Edge;
 use crate::stream::plan::NodeInfo;
 use crate::stream::plan::Retention;
+use crate::tree::Walk;
 
 /// A materialized stream whose keys, order and arguments are columns.
 pub(crate) struct Partitioned {

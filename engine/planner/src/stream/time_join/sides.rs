@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, DFSchemaRef, JoinType};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
@@ -25,6 +24,7 @@ use crate::stream::plan::Edge;
 use crate::stream::plan::NodeInfo;
 use crate::stream::properties::{Stream, TimeRole};
 use crate::stream::sql_text::{Names, spell};
+use crate::tree::Walk;
 
 /// `window_time` is up to a millisecond below the watermark that closed its window, and processing time may be cut to milliseconds.
 const SLACK_US: i64 = 1000;

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, DFSchemaRef, Result as PlanResult};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ident, when};
@@ -19,6 +18,7 @@ use crate::operators::time_join::JoinInput;
 use crate::stream::builder::Builder;
 use crate::stream::plan::Edge;
 use crate::stream::properties::{ChangeKind, Stream, TimeRole};
+use crate::tree::Walk;
 
 /// The column that is true for a version that passes all filters.
 const PASSES: &str = "__passes";
