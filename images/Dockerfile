@@ -14,11 +14,11 @@ ENV CARGO_TARGET_DIR=/target TIDERACE_COMMIT=$TIDERACE_COMMIT
 
 FROM build AS build-worker
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
-    cargo build --locked --profile dist --bin tiderace && images/build tiderace --profile dist --rootfs /rootfs
+    cargo build --locked --release --bin tiderace && images/build tiderace --rootfs /rootfs
 
 FROM build AS build-operator
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
-    cargo build --locked --profile dist --bin tiderace-operator && images/build tiderace-operator --profile dist --rootfs /rootfs
+    cargo build --locked --release --bin tiderace-operator && images/build tiderace-operator --rootfs /rootfs
 
 FROM scratch AS tiderace
 COPY --from=build-worker /rootfs/ /

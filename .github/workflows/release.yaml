@@ -30,7 +30,7 @@ jobs:
           git diff --exit-code
       - run: make release OUT=/tmp/release REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
       - name: Run a job from the package
-        run: packages/try ~/.cache/tiderace/target/dist
+        run: packages/try ~/.cache/tiderace/target/release
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}

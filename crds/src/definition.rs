@@ -1,7 +1,7 @@
 //! The CustomResourceDefinitions, generated from the types.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::CustomResourceExt;
+use kube_core::CustomResourceExt;
 use serde_json::Value;
 
 use crate::v1alpha1::{StreamingJob, StreamingSnapshot};
@@ -101,7 +101,7 @@ mod tests {
                 std::fs::write(&path, &wanted).unwrap();
             }
             let found = std::fs::read_to_string(&path).unwrap_or_default();
-            assert!(found == wanted, "crds/yaml/{name}.yaml is out of date: run UPDATE=1 cargo test -p tiderace-crds");
+            assert!(found == wanted, "crds/yaml/{name}.yaml is out of date: run make update");
             assert!(wanted.len() < DEFINITION_BYTES_MAX);
             let back: Value = serde_saphyr::from_str(&wanted).unwrap();
             assert_eq!(back, serde_json::to_value(definition).unwrap(), "the YAML says what the definition says");

@@ -12,6 +12,11 @@
 //! version 0.1, which cannot gain fields; `From` converts between the two.
 #![forbid(unsafe_code)]
 
+// The derive macros refer to `::kube`. Depending on `kube` itself would add the operator's client to the worker's build.
+extern crate self as kube;
+use kube_core as core;
+use kube_derive::KubeSchema;
+
 pub mod admin;
 mod definition;
 mod legacy;

@@ -1,7 +1,9 @@
 //! Parses a manifest file into a validated [`StreamingJob`], keeping the positions that error messages need.
 
-use kube::core::ObjectMeta;
-use kube::core::cel::Validator;
+use std::sync::LazyLock;
+
+use kube_core::ObjectMeta;
+use kube_core::cel::Validator;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
@@ -55,7 +57,7 @@ impl Manifest {
         check_version(node, &mut problems);
         check_metadata(node, &mut problems);
         let definition = definition_schema()?;
-        schema::check("", node, &definition, &mut problems);
+        schema::check("", node, definition, &mut problems);
         check_type::<Cores>(node, "spec.resources.cpu", &mut problems);
         check_type::<MemorySize>(node, "spec.resources.memory", &mut problems);
         check_type::<MemorySize>(node, "spec.resources.ephemeralStorage", &mut problems);
@@ -65,7 +67,7 @@ impl Manifest {
         }
         let json = node.to_json();
         // Validate the document rather than the parsed job: a rule may compare two forms that are parsed into one.
-        if let Err(errors) = Validator::new().validate(&definition, &without_nulls(json.clone()), None) {
+        if let Err(errors) = Validator::new().validate(definition, &without_nulls(json.clone()), None) {
             for error in errors.into_vec() {
                 // Our messages begin with the field that they are about, relative to the object that has the rule.
                 let field = format!("{}.{}", error.field_path, error.message.split(' ').next().unwrap_or_default());
@@ -238,13 +240,15 @@ fn check_type<T: DeserializeOwned>(root: &Node, path: &str, problems: &mut Probl
     }
 }
 
-fn definition_schema() -> Result<serde_json::Value, ManifestError> {
-    let definition = serde_json::to_value(definition::streaming_job()).map_err(|error| Problem {
+/// Generated once, as that takes ten times as long as checking a manifest.
+fn definition_schema() -> Result<&'static Json, ManifestError> {
+    static DEFINITION: LazyLock<serde_json::Result<Json>> = LazyLock::new(|| serde_json::to_value(definition::streaming_job()));
+    let definition = DEFINITION.as_ref().map_err(|error| Problem {
         message: format!("cannot serialize the CRD: {error}"),
         hint: None,
         place: None,
     })?;
-    Ok(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone())
+    Ok(&definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"])
 }
 
 /// The node at `path` (`spec.sql.inline`), or its nearest ancestor that exists.

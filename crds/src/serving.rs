@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kube::KubeSchema;
+use kube_derive::KubeSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! The parts of a job's spec that say where its state comes from and where copies of it go.
 
-use kube::KubeSchema;
+use kube_derive::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::v1::RestoreMode;

@@ -2,7 +2,7 @@
 #![allow(clippy::duplicated_attributes, reason = "each column is an attribute, and strings are columns of the same type")]
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::{CustomResource, KubeSchema};
+use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 //! The digests of a query must be the same at every core count and in both modes, or it ends with an error.
 //! The generator runs in the measured cores. `full`: every column of every event is built; `projected`: what the plan needs.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench nexmark -- [q0 q1 …] [--events N] [--cores 1,2] [--rounds N]`
+//! Usage: `cargo bench --bench nexmark -- [q0 q1 …] [--events N] [--cores 1,2] [--rounds N]`
 
 mod measure;
 

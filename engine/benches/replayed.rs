@@ -5,7 +5,7 @@
 //! `digest`, which proves the rows, and doesn't with `plain`, which is the rate beside Flink. For joins, ranks and sessions ids move
 //! on as times do, or a join's result would grow with the square of the loops. A refused query is reported and skipped.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--seconds N] [--plain] [--peer PROGRAM] [--scaling]`
+//! Usage: `cargo bench --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--seconds N] [--plain] [--peer PROGRAM] [--scaling]`
 //!
 //! The source moves the events as it reads them, for as many loops as take `--seconds` (5). With `--loops`, and for `digest`, all
 //! loops are made before the clock starts, and their memory is not counted in the peak. Rates are the median of the rounds.

@@ -1,6 +1,6 @@
 //! Measures the overhead of checkpoints on ongoing work, and recovery time.
 //!
-//! `cargo bench -p tiderace-storage --bench checkpoints -- [--part shard,pages,kv,recovery] [--keys N] [--threads 1,2,12] [--seconds S] [--every S]
+//! `cargo bench --bench checkpoints -- [--part shard,pages,kv,recovery] [--keys N] [--threads 1,2,12] [--seconds S] [--every S]
 //! [--devices io_uring,io_uring+direct,threads] [--slice-kib N]`
 //!
 //! Shard calls are timed twice: in wall time, and in thread CPU time, which excludes other work on the core but includes reading

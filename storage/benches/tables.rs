@@ -1,6 +1,6 @@
 //! Measures table operations against hashbrown and std's B-tree in the same run.
 //!
-//! `cargo bench -p tiderace-storage --bench tables -- [keys …]`, by default 250 000 and 10 000 000 keys of 8 bytes, values of 8
+//! `cargo bench --bench tables -- [keys …]`, by default 250 000 and 10 000 000 keys of 8 bytes, values of 8
 //! bytes, uniform. The first column is CPU time of the thread, the second wall time, both a mean over all operations; percentiles
 //! are wall time over groups of 1024 operations for batched and unbatched calls alike (a clock read costs more than an
 //! operation), except `single get`, where each operation has its own two clock reads, whose cost is printed alongside.

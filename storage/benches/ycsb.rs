@@ -1,7 +1,7 @@
 //! The concurrent store under YCSB's workloads, compared with a plain hash map in the same run; and the log under appends of 100
 //! bytes.
 //!
-//! `cargo bench -p tiderace-storage --bench ycsb -- [--keys N,N] [--seconds S] [--threads 1,2] [--values 8,100] [--part pairs,owner,kv,disk,log]
+//! `cargo bench --bench ycsb -- [--keys N,N] [--seconds S] [--threads 1,2] [--values 8,100] [--part pairs,owner,kv,disk,log]
 //! [--rounds 9] [--disk-mib 256] [--devices io_uring,io_uring+direct,threads,threads+direct]`
 //!
 //! Prints operations per second and latency percentiles: per operation, or per batch divided by its length where a column says

@@ -85,7 +85,7 @@ macro_rules! same_json {
 macro_rules! custom_resource {
     ($name:ident, $spec:ident, $status:ident) => {
         $crate::mirror! {
-            #[derive(Clone, Debug, PartialEq, kube::Resource)]
+            #[derive(Clone, Debug, PartialEq, kube_derive::Resource)]
             #[resource(inherit = v1alpha1::$name)]
             struct $name => v1alpha1::$name { metadata: ObjectMeta, spec: $spec, status: Option<$status> as each, }
         }

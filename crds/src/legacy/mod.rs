@@ -11,10 +11,10 @@ use std::ops::Deref;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::CustomResourceExt;
-use kube::core::cel::ValidationErrors;
-use kube::core::object::{HasSpec, HasStatus};
-use kube::core::{ApiResource, ObjectMeta};
+use kube_core::CustomResourceExt;
+use kube_core::cel::ValidationErrors;
+use kube_core::object::{HasSpec, HasStatus};
+use kube_core::{ApiResource, ObjectMeta};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
@@ -275,7 +275,7 @@ impl<'de> Deserialize<'de> for JobSpec {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use kube::Resource;
+    use kube_core::Resource;
     use serde_json::{from_value, json, to_value};
 
     use super::*;
