@@ -275,7 +275,7 @@ fn lines_until_killed(mut child: Child, after: Option<Duration>) -> Vec<String> 
 }
 
 fn rounds() -> u64 {
-    std::env::var("TIDERACE_KILL_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(12)
+    std::env::var("TIDERACE_KILL_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(tiderace_testing::rounds(12, 60))
 }
 
 /// Rounds beyond [`rounds`], for disks so slow that too little was acknowledged by then.

@@ -10,6 +10,7 @@ use tiderace_engine::connect::blackhole::{self, Total};
 use tiderace_engine::connect::memory::MemoryOutput;
 use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_testing::rounds;
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/golden")
@@ -97,7 +98,7 @@ pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
 fn queries_answer_as_flink_does() {
     for query in ["q0", "q1", "q2", "q3", "q4", "q5", "q8", "q14", "q15", "q16", "q17", "q20", "q21", "q22"] {
         let expected = expected(query);
-        for cores in [1, 2] {
+        for cores in rounds(2..=2, 1..=2) {
             let got = answered(query, cores);
             let missing: Vec<_> = expected.iter().filter(|(r, n)| got.get(*r) != Some(n)).take(3).collect();
             let extra: Vec<_> = got.iter().filter(|(r, n)| expected.get(*r) != Some(n)).take(3).collect();

@@ -47,7 +47,7 @@ fn next(results: &mut Subscription, deadline: Instant) -> Total {
 
 #[test]
 fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
-    for (cores, spin) in [(1, "0"), (3, "0"), (2, "1 ms")] {
+    let check = |cores: usize, spin: &str| {
         let sql = "SELECT k, sum(v) AS total FROM (SELECT k, v FROM t UNION ALL SELECT k, v FROM u) GROUP BY k";
         let pipeline = builder("10 s", sql).cores(cores).setting("engine.spin", spin).start().unwrap();
         let (mut results, deadline) = (pipeline.results().unwrap(), Instant::now() + TIMEOUT);
@@ -65,7 +65,13 @@ fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
             assert_eq!(next(&mut results, deadline), Total { k: 9, total: n });
         }
         pipeline.finish().unwrap();
-    }
+    };
+    // Side by side, as each finishes with a tick.
+    std::thread::scope(|scope| {
+        for (cores, spin) in [(1, "0"), (3, "0"), (2, "1 ms")] {
+            scope.spawn(move || check(cores, spin));
+        }
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use crate::data::{Rng, Table, cut, run};
 use crate::slt::batch_rows;
+use tiderace_testing::rounds;
 
 pub fn table(seed: u64, noise: bool) -> Table {
     let noise = if noise { " noise=40" } else { "" };
@@ -97,7 +98,7 @@ pub fn query(rng: &mut Rng) -> String {
 fn random_queries_end_with_the_rows_of_the_batch() {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let only = number("TIDERACE_SEED");
-    let count = number("TIDERACE_QUERIES").unwrap_or(60);
+    let count = number("TIDERACE_QUERIES").unwrap_or(rounds(20, 60));
     let seeds = only.map_or(1..count + 1, |seed| seed..seed + 1);
     let mut compared = 0;
     for seed in seeds {

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tiderace_engine::error::Code;
 use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint};
+use tiderace_testing::rounds;
 
 use crate::data::{Rng, cut, run_by};
 use crate::random::{query, table};
@@ -158,7 +159,7 @@ fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (
         // Later kills leave more time, so that the job eventually finishes.
         let until = Instant::now() + Duration::from_millis(100 + random.below(500 + kills as u64 * 100));
         while Instant::now() < until && !job.is_finished() {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         if job.is_finished() {
             job.wait().unwrap_or_else(|e| panic!("{e}"));
@@ -215,12 +216,12 @@ fn killed_again_and_again(cores: usize, count: u64, seed: u64) {
 
 #[test]
 fn rows_groups_and_windows_on_one_core() {
-    killed_again_and_again(1, 40_000, 1);
+    killed_again_and_again(1, rounds(12_000, 40_000), 1);
 }
 
 #[test]
 fn rows_groups_and_windows_on_three_cores() {
-    killed_again_and_again(3, 60_000, 2);
+    killed_again_and_again(3, rounds(15_000, 60_000), 2);
 }
 
 /// Random queries, killed at random moments, against DataFusion. `TIDERACE_SEED=n` replays one, `TIDERACE_QUERIES=n` runs more.
@@ -228,7 +229,7 @@ fn rows_groups_and_windows_on_three_cores() {
 fn random_queries_that_are_killed_end_with_the_rows_of_the_batch() {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let only = number("TIDERACE_SEED");
-    let count = number("TIDERACE_QUERIES").unwrap_or(25);
+    let count = number("TIDERACE_QUERIES").unwrap_or(rounds(10, 25));
     let (mut compared, mut kills, mut resumed) = (0, 0, 0);
     for seed in only.map_or(1..count + 1, |seed| seed..seed + 1) {
         let mut rng = Rng::new(seed * 104_729);
@@ -351,7 +352,7 @@ fn stopped_again_and_again(count: u64) -> u64 {
         let job = start(&sql, 2, Some(of.clone()));
         let until = Instant::now() + Duration::from_millis(60 + stops * 20);
         while Instant::now() < until && !job.is_finished() {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         job.stop();
         stops += 1;
@@ -376,7 +377,7 @@ fn stopped_again_and_again(count: u64) -> u64 {
 fn a_job_that_was_stopped_goes_on_when_it_is_started_again() {
     // The first stop may come after all input is read; then it takes more input.
     let is_interrupted = |count| stopped_again_and_again(count) > 1;
-    assert!([30_000, 60_000, 120_000, 240_000].into_iter().any(is_interrupted), "it was too fast to be stopped");
+    assert!([rounds(10_000, 30_000), 60_000, 120_000, 240_000].into_iter().any(is_interrupted), "it was too fast to be stopped");
 }
 
 #[test]

@@ -158,52 +158,53 @@ fn check_query(
     Ok(())
 }
 
-#[test]
-fn streams_end_with_the_rows_of_the_batch() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/slt");
-    let only = std::env::var("SLT").ok();
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|e| e.unwrap().path())
-        .filter(|p| p.extension().is_some_and(|e| e == "slt"))
-        .collect();
-    paths.sort();
-    assert!(!paths.is_empty());
-    let mut failures = Vec::new();
-    let mut ran = 0;
-    for path in paths {
-        let file = parse(&path);
-        if only.as_ref().is_some_and(|o| !file.name.contains(o.as_str())) {
-            continue;
-        }
-        for case in &file.cases {
-            ran += 1;
-            match case {
-                Case::Query { name, sql, batch, rows, line } => {
-                    if let Err(why) = check_query(&file, name, sql, batch.as_deref(), rows.as_deref(), *line) {
-                        failures.push(why);
-                    }
-                }
-                Case::Error { code, sql, line } => {
-                    let named: Vec<_> = file.tables.iter().map(|t| empty(t, &format!("refused-{}-{line}", file.name))).collect();
-                    let ddl: Vec<&str> = named.iter().map(|(ddl, _)| ddl.as_str()).collect();
-                    let text = format!("{}\n{sql}", ddl.join("\n"));
-                    match Planner::new().plan(&text) {
-                        Ok(_) => failures.push(format!("{}.slt:{line}: planned, but {code} was expected:\n{sql}", file.name)),
-                        Err(errors) => {
-                            let codes: Vec<String> = errors.0.iter().map(|e| e.code.to_string()).collect();
-                            if !codes.contains(code) {
-                                failures.push(format!("{}.slt:{line}: {code} was expected, not {errors}\n{sql}", file.name));
-                            }
-                            if errors.0.iter().any(|e| e.span.is_none() && e.code != Code::NothingToRun) {
-                                failures.push(format!("{}.slt:{line}: an error has no place: {errors}", file.name));
-                            }
-                        }
-                    }
-                }
-            }
-        }
+fn check_refusal(file: &File, code: &str, sql: &str, line: usize) -> Result<(), String> {
+    let named: Vec<_> = file.tables.iter().map(|t| empty(t, &format!("refused-{}-{line}", file.name))).collect();
+    let ddl: Vec<&str> = named.iter().map(|(ddl, _)| ddl.as_str()).collect();
+    let Err(errors) = Planner::new().plan(&format!("{}\n{sql}", ddl.join("\n"))) else {
+        return Err(format!("{}.slt:{line}: planned, but {code} was expected:\n{sql}", file.name));
+    };
+    if !errors.0.iter().any(|e| e.code.to_string() == code) {
+        return Err(format!("{}.slt:{line}: {code} was expected, not {errors}\n{sql}", file.name));
     }
-    assert!(failures.is_empty(), "{} of {ran} cases fail:\n{}", failures.len(), failures.join("\n"));
-    println!("{ran} cases");
+    if errors.0.iter().any(|e| e.span.is_none() && e.code != Code::NothingToRun) {
+        return Err(format!("{}.slt:{line}: an error has no place: {errors}", file.name));
+    }
+    Ok(())
+}
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/slt");
+
+fn check_file(name: &str) {
+    let file = parse(&Path::new(FOLDER).join(name).with_extension("slt"));
+    assert!(!file.cases.is_empty(), "{name}.slt has no cases");
+    let results = file.cases.iter().map(|case| match case {
+        Case::Query { name, sql, batch, rows, line } => check_query(&file, name, sql, batch.as_deref(), rows.as_deref(), *line),
+        Case::Error { code, sql, line } => check_refusal(&file, code, sql, *line),
+    });
+    let failures: Vec<String> = results.filter_map(Result::err).collect();
+    assert!(failures.is_empty(), "{} of {} cases fail:\n{}", failures.len(), file.cases.len(), failures.join("\n"));
+}
+
+/// One test for each file, so that they run in parallel and `make slt FILE=join` can select one.
+macro_rules! files {
+    ($($name:ident),*) => {
+        const FILES: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() {
+                check_file(stringify!($name));
+            }
+        )*
+    };
+}
+
+files!(dialects, forms, grouping, join, more, ranks, retract, select, statistics, time_joins, ttl, window);
+
+#[test]
+fn every_file_has_a_test() {
+    for path in std::fs::read_dir(FOLDER).unwrap().map(|entry| entry.unwrap().path()) {
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        assert!(FILES.contains(&name), "add {name} to `files!` in {}", file!());
+    }
 }

@@ -24,17 +24,16 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use tiderace_engine::runtime::defects::Defect;
+use tiderace_testing::rounds;
 
 use crate::trace::{Promise, Report};
 use crate::workload::Query;
 
-/// The seeds of the tests.
-const SEEDS: Range<u64> = 0..200;
 /// The seeds that are run twice.
 const REPLAYED_SEEDS: Range<u64> = 0..6;
 /// The seeds among which a defect must be found.
 const SEARCHED_SEEDS: Range<u64> = 0..1_000;
-/// What must have happened in at least one of [`SEEDS`].
+/// What must have happened with at least one seed.
 const COVERED: [&str; 15] = [
     "broken links",
     "failed syncs",
@@ -88,8 +87,9 @@ fn run_tests(arguments: &[&str]) -> TestResult {
         if arguments.contains(&"--list") {
             println!("{name}: test");
         } else {
+            let began = Instant::now();
             test().map_err(|failure| format!("test {name} failed: {failure}"))?;
-            println!("test {name} ... ok");
+            println!("test {name} ... ok <{:.3}s>", began.elapsed().as_secs_f64());
         }
     }
     Ok(())
@@ -139,7 +139,7 @@ fn program() -> String {
 }
 
 fn jobs_keep_their_promises_under_all_faults() -> TestResult {
-    let counts = explore(SEEDS)?;
+    let counts = explore(0..rounds(100, 200))?;
     COVERED.iter().find(|what| !counts.contains_key(**what)).map_or(Ok(()), |what| Err(format!("no seed had any {what}")))
 }
 

@@ -35,6 +35,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use tiderace_crds::admin::WorkerState;
 use tiderace_operator::rbac;
+use tiderace_testing::rounds;
 
 const JOBS: &str = "streamingjobs.tiderace";
 
@@ -76,7 +77,7 @@ async fn a_job_lives_and_leaves_nothing_behind() {
     assert_eq!(world.server.state().epochs, [1, 2, 3]);
 }
 
-/// The numbers of the calls of an undisturbed life that write, and of one in ten of those that read.
+/// The numbers of the calls of an undisturbed life that write, and of one in ten of those that read. A quick run takes a fifth of them.
 async fn calls_of_a_life() -> (Vec<usize>, Vec<usize>) {
     let mut world = World::new();
     life(&mut world).await;
@@ -84,7 +85,8 @@ async fn calls_of_a_life() -> (Vec<usize>, Vec<usize>) {
     assert_eq!(state.calls, state.asked.len());
     let (reads, writes): (Vec<_>, Vec<_>) = (1..=state.calls).partition(|k| matches!(state.asked[k - 1].verb, "get" | "list"));
     assert!(writes.len() > 30, "{} writes", writes.len());
-    (writes, reads.into_iter().step_by(10).collect())
+    let step = rounds(5, 1);
+    (writes.into_iter().step_by(step).collect(), reads.into_iter().step_by(10 * step).collect())
 }
 
 /// The operator's process dies before or after each of its writes, and another takes over from what the API server has. To die at a read is to die
@@ -611,7 +613,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: rounds(16, 64), ..ProptestConfig::default() })]
 
     /// Whatever the schema lets through ends in a condition of its generation, and can be deleted.
     #[test]

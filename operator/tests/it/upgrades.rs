@@ -7,6 +7,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 use tiderace_crds::admin::WorkerState;
 use tiderace_crds::v1alpha1::UpgradeMode;
+use tiderace_testing::rounds;
 
 use crate::JOBS;
 use crate::api_server::{ApiServer, Fault};
@@ -691,7 +692,7 @@ fn happening() -> impl Strategy<Value = (Happening, usize)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, rng_seed: RngSeed::Fixed(26), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: rounds(4, 12), rng_seed: RngSeed::Fixed(26), ..ProptestConfig::default() })]
 
     /// However changes overtake each other and wherever the operator dies, state is never dropped without consent.
     #[test]

@@ -1,7 +1,7 @@
 //! Switches the disk off at every operation of many workloads, keeps any part of what wasn't synced, recovers, and compares with a model:
 //! everything acknowledged is there, nothing that wasn't written is, damage is an error.
 //!
-//! `cargo test -p tiderace-storage --test crash_points -- --nocapture` prints what was checked. `TIDERACE_CRASH_SEED` and
+//! `cargo test --test crash_points -- --nocapture` prints what was checked. `TIDERACE_CRASH_SEED` and
 //! `TIDERACE_CRASH_ROUNDS` choose other and more workloads; a violation names the seeds that reproduce it.
 #![allow(clippy::unwrap_used, reason = "tests")]
 

@@ -298,7 +298,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 1).min(500) {
         let operations = whole(seed, CHANGES);
         // The first part is always the same initial load.
-        for at in (0..operations).filter(|at| *at > operations / 3 || at % 8 == 0) {
+        for at in (0..operations).step_by(tiderace_testing::rounds(4, 1)).filter(|at| *at > operations / 3 || at % 8 == 0) {
             let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
             device.with(|d| d.inject(at, Fault::PowerOff));
             let _ = work(&device, seed, ROUNDS, CHANGES, &mut history);
@@ -321,7 +321,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
             }
         }
     }
-    tally.finish("ordered tables", if base == 1 { 1000 } else { 0 });
+    tally.finish("ordered tables", if base == 1 { tiderace_testing::rounds(250, 1000) } else { 0 });
 }
 
 #[test]

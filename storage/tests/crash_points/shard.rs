@@ -222,7 +222,7 @@ fn whole(seed: u64) -> (u64, History) {
 fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
     let tally = Tally::default();
     let base = setting("TIDERACE_CRASH_SEED", 1);
-    for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 40).min(3000) {
+    for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", tiderace_testing::rounds(10, 40)).min(3000) {
         for at in 0..whole(seed).0 {
             let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
             device.with(|d| d.inject(at, Fault::PowerOff));
@@ -246,7 +246,7 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
             }
         }
     }
-    tally.finish("shard", if base == 1 { 10_000 } else { 0 });
+    tally.finish("shard", if base == 1 { tiderace_testing::rounds(2000, 10_000) } else { 0 });
 }
 
 /// Moves a vnode from one durable shard to another: into the target, durably, then out of the source, durably; then sets `moved`.

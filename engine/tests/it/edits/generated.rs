@@ -18,6 +18,7 @@ use tiderace_engine::{InputBatch, Pipeline};
 
 use self::model::{CHANGING, COLUMNS, Call, Condition, Item, Moment, Query, Row, Rows, Step, TABLES, net, without_times};
 use crate::data::Rng;
+use tiderace_testing::rounds;
 
 /// The changes of each table in one run.
 const CHANGES: usize = 14;
@@ -306,10 +307,13 @@ fn compare(sink: &Rows, allowed: &[Rows]) -> Result<(), String> {
     Err(format!("surplus (+) and missing (-) rows: {surplus:?}"))
 }
 
+/// Enough edits for every verdict to occur.
+const EDITS: u64 = 80;
+
 #[test]
 fn an_edit_is_refused_or_gives_the_rows_that_its_verdicts_promise() {
     let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seed, count) = (variable("TIDERACE_SEED", 1), variable("TIDERACE_EDITS", 80));
+    let (seed, count) = (variable("TIDERACE_SEED", 1), variable("TIDERACE_EDITS", rounds(6, EDITS)));
     let (mut failures, mut seen) = (Vec::new(), BTreeMap::<String, u64>::new());
     let only: Option<u64> = std::env::var("TIDERACE_CASE").ok().map(|text| text.parse().unwrap());
     for number in only.map_or(0..count, |number| number..number + 1) {
@@ -340,6 +344,9 @@ fn an_edit_is_refused_or_gives_the_rows_that_its_verdicts_promise() {
     let shown = failures[..failures.len().min(FAILURES_SHOWN_MAX)].join("\n\n");
     assert!(failures.is_empty(), "TIDERACE_SEED={seed}: {} of {count} edits fail\n\n{shown}", failures.len());
     for verdict in ["keep", "convert", "forward", "rebuild", "partial", "dropped", "refuse"] {
-        assert!(only.is_some() || seen.contains_key(verdict), "TIDERACE_SEED={seed}: no edit has the verdict {verdict}");
+        assert!(
+            only.is_some() || count < EDITS || seen.contains_key(verdict),
+            "TIDERACE_SEED={seed}: no edit has the verdict {verdict}"
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint};
+use tiderace_testing::rounds;
 
 use super::model::{query, tables};
 use crate::data::{Input, Rng, Table, cut, run_by, run_with};
@@ -25,7 +26,7 @@ fn inputs(mut tables: Vec<Table>, sql: &str, rng: &mut Rng) -> (Vec<Table>, Vec<
 #[test]
 fn queries_end_with_the_rows_of_the_model() {
     let mut failures = Vec::new();
-    for seed in seeds(1500) {
+    for seed in seeds(rounds(130, 1500)) {
         let (rng, tables) = (&mut Rng::new(seed * 7919), tables(seed, 18));
         let query = query(rng, &tables, [1, 1, 2, 1, 1, 1, 1, 2, 1, 1, 1, 1, 3][seed as usize % 13]);
         let (tables, inputs) = inputs(tables, &query.sql, rng);
@@ -68,7 +69,7 @@ fn killed(tables: Vec<Table>, sql: &str, expected: &std::collections::BTreeMap<S
 
 #[test]
 fn killed_queries_go_on_from_checkpoints() {
-    let resumed = seeds(16).map(|seed| {
+    let resumed = seeds(rounds(6, 16)).map(|seed| {
         let tables = tables(seed, 40);
         let query = query(&mut Rng::new(seed * 104_729), &tables, 1 + seed % 2);
         let ttl = if seed % 4 == 0 { "SET 'join.state-ttl' = '365 d';" } else { "" };

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, JobReport, find_checkpoint};
+use tiderace_testing::rounds;
 
 use crate::data::{Rng, Table, cut, run, run_by};
 use crate::slt::batch_rows;
@@ -211,20 +212,20 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_
 
 #[test]
 fn top_ns_end_with_the_rows_of_the_batch() {
-    check(top_n, 120, true, 5);
+    check(top_n, rounds(30, 120), true, 5);
 }
 
 #[test]
 fn over_windows_end_with_the_rows_of_the_batch() {
-    check(over, 150, true, 5);
+    check(over, rounds(30, 150), true, 5);
 }
 
 #[test]
 fn sessions_end_with_the_rows_of_the_batch() {
-    check(session, 60, false, 3);
+    check(session, rounds(15, 60), false, 3);
 }
 
 #[test]
 fn other_forms_go_on_from_checkpoints() {
-    check(others, 30, true, 1);
+    check(others, rounds(10, 30), true, 1);
 }

@@ -12,6 +12,7 @@ use tiderace_engine::ids::CoreId;
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use tiderace_engine::runtime::graph::{Input, Role, Route};
 use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_testing::rounds;
 
 use super::support::{
     Build, Collect, Endless, Map, Script, ended, eventually, hashed, local, options, pair_schema, pairs, seeded,
@@ -141,7 +142,7 @@ impl Operator for Amplify {
 #[test]
 fn tiny_lanes_and_crossing_paths_never_deadlock() {
     // Two writers, two readers that each read both: the pattern in which credit per writer alone would deadlock.
-    for seed in 0..20 {
+    for seed in 0..rounds(3, 20) {
         for cores in [1, 2, 5] {
             let mut build = Build::default();
             let splits: Vec<_> =

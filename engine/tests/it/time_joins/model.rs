@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use tiderace_engine::connect::memory::Timeline;
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint};
+use tiderace_testing::rounds;
 
 use super::{DISORDER_MS, Net, Row, batch, counted, give, late_rows, planned, play, tables, until};
 use crate::data::{Rng, Table, cut, run_by};
@@ -189,7 +190,7 @@ fn assert_same(got: &Net, expected: &Net, case: &str) {
 #[test]
 fn generated_joins_end_with_the_rows_of_the_model() {
     let (mut all_late, mut all_rows) = (0, 0);
-    for seed in seeds(200) {
+    for seed in seeds(rounds(50, 200)) {
         let rng = &mut Rng::new(seed * 7919);
         let query = Query::random(rng);
         let (keys, width, cores) = (pick(rng, &[1, 3, 20]), pick(rng, &[0, 200, 1000]), pick(rng, &[1, 2, 3]));
@@ -228,7 +229,7 @@ fn generated_joins_end_with_the_rows_of_the_model() {
 #[test]
 fn generated_joins_go_on_from_checkpoints() {
     let mut resumed = 0;
-    for seed in seeds(16) {
+    for seed in seeds(rounds(6, 16)) {
         let rng = &mut Rng::new(seed * 104_729);
         let query = Query::random(rng);
         // No two rows of a side have the same time, as splits arrive in any order.

@@ -865,7 +865,7 @@ fn happen(world: &mut World, event: &Event) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tiderace_testing::rounds(100, 600), ..ProptestConfig::default() })]
 
     /// Whatever happens, in whatever order, with the operator dying anywhere: never two epochs, no action without an operation
     /// (both asserted by the world), and once things settle the job matches its manifest. A deletion completes in bounded time.
@@ -912,7 +912,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, rng_seed: proptest::test_runner::RngSeed::Fixed(26), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tiderace_testing::rounds(50, 300), rng_seed: proptest::test_runner::RngSeed::Fixed(26), ..ProptestConfig::default() })]
 
     /// In the same histories, a revision that would drop state is never started without consent, and every other change ends with
     /// its order done.

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use tiderace_testing::rounds;
 
 use super::kafka::Broker;
 use super::postgres::Server;
@@ -146,7 +147,7 @@ fn every_target_equals_the_batch_answer_after_kills() {
             holds(found == expected, (format!("{:?}", wrong.collect::<Vec<_>>()), notes()))
         });
     };
-    let rounds = [
+    let runs = [
         ("--cores=2", Signal::KILL),
         ("--cores=2", Signal::TERM),
         ("--cores=2", Signal::KILL),
@@ -156,7 +157,7 @@ fn every_target_equals_the_batch_answer_after_kills() {
         ("--cores=1 --workers=3", Signal::TERM),
         ("--cores=2", Signal::TERM),
     ];
-    for (round, (shape, end)) in rounds.into_iter().enumerate() {
+    for (round, (shape, end)) in runs.into_iter().take(rounds(2, runs.len())).enumerate() {
         server.run("sql", &changes(&mut seed));
         let run = Command::new(env!("CARGO_BIN_EXE_tiderace"))
             .args(["run", "job.sql", "--checkpoint-dir", "state"])

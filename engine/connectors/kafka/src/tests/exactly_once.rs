@@ -6,6 +6,7 @@ use std::time::Duration;
 use rdkafka::admin::AdminOptions;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use tiderace_testing::rounds;
 
 use super::broker::{ASK, Broker, SHARED, done};
 use super::process::{Process, revision};
@@ -41,7 +42,7 @@ fn killed_again_and_again(cores: usize) {
         + &broker.table("s (k BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED)", &sums, &[ONCE])
         + "INSERT INTO s SELECT n % 10, sum(n) FROM t GROUP BY n % 10;";
     let (producer, mut count) = (broker.producer(), 0);
-    for round in 0..std::env::var("TIDERACE_KILL_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap()) {
+    for round in 0..std::env::var("TIDERACE_KILL_ROUNDS").map_or(rounds(8, 60), |text| text.parse().unwrap()) {
         // Some rounds wait for a checkpoint, so that a slow machine doesn't kill every process before its first.
         let mut process = Process::at(if round % 3 == 0 { "shown" } else { "started" }, &sql, directory.path(), cores);
         for _ in 0..10 + random(300) {

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use arrow::datatypes::{Field, Schema};
@@ -14,7 +14,6 @@ use tiderace_engine::connect::{ConnectorSpec, Connectors, Options, TableSpec};
 pub struct Server {
     pub home: TempDir,
     pub port: u32,
-    _alone: MutexGuard<'static, ()>,
 }
 
 pub fn connectors() -> Connectors {
@@ -31,15 +30,14 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 impl Server {
     pub fn start() -> Self {
-        // One at a time, as the first may have to install the server.
-        static ALONE: Mutex<()> = Mutex::new(());
+        static INSTALL: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         // Below the ephemeral port range, so it is still free after a kill.
         let mut ports =
             std::iter::repeat_with(|| 14_000 + (std::process::id() * 16 + NEXT.fetch_add(1, Ordering::Relaxed)) % 2000);
         let port = ports.find(|port| TcpListener::bind(format!("127.0.0.1:{port}")).is_ok()).unwrap();
-        let server = Self { home: tempfile::tempdir().unwrap(), port, _alone };
+        let server = Self { home: tempfile::tempdir().unwrap(), port };
+        INSTALL.call_once(|| drop(server.run("install", "")));
         server.run("start", "");
         // The same password with few rounds of SCRAM: tests log in hundreds of times, unoptimized.
         server.sql(

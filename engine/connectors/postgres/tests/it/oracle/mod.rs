@@ -19,6 +19,7 @@ use tiderace_engine::runtime::{Job, JobOptions};
 
 use self::generate::{COLUMNS, Generator, TABLES};
 use crate::server::Server;
+use tiderace_testing::rounds;
 
 /// Queries over one set of rows, in one call of `psql`.
 const QUERIES_PER_ROUND: u64 = 250;
@@ -74,7 +75,7 @@ fn generated_batch_queries_have_the_rows_of_postgresql() {
 }
 
 fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
-    let (count, seed) = (variable("TIDERACE_QUERIES", 1000), variable("TIDERACE_SEED", 1));
+    let (count, seed) = (variable("TIDERACE_QUERIES", rounds(200, 1000)), variable("TIDERACE_SEED", 1));
     let server = start();
     let (mut failures, mut judged, mut covered) = (Vec::new(), 0, [0; FEATURES.len()]);
     for first in (0..count).step_by(QUERIES_PER_ROUND as usize) {
