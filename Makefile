@@ -1,4 +1,4 @@
-# `make run` runs an example job, `make test` is what CI runs, and `make help` lists the rest.
+# `make run` runs an example job, `make test` runs the tests, and `make help` lists the rest.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -6,16 +6,12 @@ SHELL := /bin/bash
 # Build outputs go to a cache outside the checkout, so that a second clone reuses them.
 CACHE := $(if $(XDG_CACHE_HOME),$(XDG_CACHE_HOME),$(HOME)/.cache)/tiderace
 export CARGO_TARGET_DIR ?= $(CACHE)/target
-# CI builds only once, so incremental compilation would only cost time and space.
-ifdef CI
-export CARGO_INCREMENTAL := 0
-endif
 export RUST_BACKTRACE ?= 0
 
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust test-postgres-versions check-arm64 test-package e2e e2e-core
+.PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions check-arm64 test-package e2e e2e-core
 .PHONY: deploy release lint-workflows test-release test-deploy
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
@@ -45,38 +41,51 @@ run: setup ## Build in release mode and run an example job (FEATURES=full adds D
 	@examples/what-next $(TIDERACE)
 
 # Steps run in this order. Everything is compiled before the first test starts, as some tests have timeouts that load would break.
-BUILD_STEPS := services check-format lint rustdoc build-tests build-cluster
+test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continues after a failure)
+	@.ci/setup services
+	+@.ci/steps --early services build-tests services test-rust test-doc
 
-test: ## Run what CI runs: format, lints, rustdoc, all Rust tests, the core Kubernetes scenarios (KEEP_GOING=1 continues after a failure)
-	+@.ci/steps --early build-cluster $(BUILD_STEPS) test-rust e2e-core
+test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
+	@.ci/setup services
+	+@TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
+	  test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
 
-test-all: ## Also run all Kubernetes scenarios, longer kill loops, mutation tests, the arm64 check, the package, the release and cargo install
-	+@TIDERACE_KILL_ROUNDS=60 .ci/steps --early build-cluster $(BUILD_STEPS) test-rust test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
-
-test-crate: ## Run one crate's unit and integration tests (CRATE=planner, optionally TEST=filter)
+test-crate: ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
+
+slt: ## Run the SQL tests of one file in engine/tests/slt (FILE=join), or of all
+	@.ci/test-crate engine $(if $(FILE),--exact slt::$(basename $(notdir $(FILE))),slt::)
 
 check-format:
 	cargo fmt --all --check
 
-lint: ## Run clippy on all code, and the linters of Python, JavaScript and Go
+lint: lint-scripts ## Run clippy on all code, and the linters of Python, JavaScript and Go
+	cargo clippy --workspace --all-targets --locked -- -D warnings
+
+lint-scripts:
 	e2e/services/lake-tools.sh lint
 	e2e/services/sql-clients.sh lint
 	e2e/services/browser.sh lint
-	cargo clippy --workspace --all-targets --locked -- -D warnings
 
 rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 
 build-tests:
-	cargo test --workspace --locked --no-run
-	cargo build --workspace --bins --locked
+	@[ -d $(CARGO_TARGET_DIR)/debug ] || echo "The first run takes up to an hour on two cores, and about 20 GB of disk, most of it in $(CACHE)."
+	cargo build --workspace --locked --bins --tests
 
-build-cluster:
+build-all:
+	cargo build --workspace --locked --keep-going --lib --bins --tests --examples --bench '*'
+
+test-tools: services
 	e2e/run --build-only
 
 test-rust:
-	.ci/test-rust
+	.ci/test-rust $(SUITES)
+
+# Only the engine's documentation has examples that run; rustdoc would compile every crate to find that out.
+test-doc:
+	cargo test --locked --quiet --doc $(if $(TIDERACE_ALL_TESTS),--workspace,-p tiderace-engine -p tiderace-compat)
 
 test-postgres-versions:
 	@command -v micromamba >/dev/null || exec .ci/skip "other versions of PostgreSQL need micromamba"; \
@@ -125,7 +134,7 @@ demo-k8s-down: ## Remove the demo cluster, keeping the build cache
 	@examples/kubernetes/demo down
 
 mutants: ## Mutation tests: inject bugs into storage and check that its tests fail (MUTANTS=all runs every test with each)
-	TIDERACE_MISTAKES=$(or $(MUTANTS),$(MISTAKES)) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
+	TIDERACE_ALL_TESTS=1 TIDERACE_MISTAKES=$(or $(MUTANTS),$(MISTAKES)) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
 
 mistakes: mutants # its former name
 
@@ -166,8 +175,8 @@ bench-state: setup ## Measure the cost of checkpoints, state larger than memory,
 	worker/benches/state $(TIDERACE) $(STATE)
 
 bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log appends, checkpoints (YCSB="--keys 250000 --threads 1")
-	cargo bench --locked -p tiderace-storage --bench ycsb -- $(YCSB)
-	$(if $(YCSB),,cargo bench --locked -p tiderace-storage --bench checkpoints)
+	cargo bench --locked --bench ycsb -- $(YCSB)
+	$(if $(YCSB),,cargo bench --locked --bench checkpoints)
 
 bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka broker (KAFKA="--records 500000")
 	cargo build --release --locked --bin tiderace
@@ -208,8 +217,8 @@ package: setup ## Build a Debian package and a tarball, and test them in an empt
 	packages/build
 
 # PROGRAMS=FOLDER takes programs that are built already.
-DIST = $(or $(PROGRAMS),$(CARGO_TARGET_DIR)/dist)
-BUILD_DIST = $(if $(PROGRAMS),,cargo build --profile dist --locked --bin tiderace --bin tiderace-operator --bin kubectl-tiderace)
+DIST = $(or $(PROGRAMS),$(CARGO_TARGET_DIR)/release)
+BUILD_DIST = $(if $(PROGRAMS),,cargo build --release --locked --bin tiderace --bin tiderace-operator --bin kubectl-tiderace)
 
 deploy: ## Build the images, push them and install the charts into the current context (REGISTRY=registry.example.com/team)
 	@release/deploy --check '$(REGISTRY)'

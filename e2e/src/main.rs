@@ -20,7 +20,7 @@ enum Command {
     Run {
         /// Run only scenarios whose name contains one of these.
         filters: Vec<String>,
-        /// Run only the core scenarios, as `make test` does.
+        /// Run only the core scenarios, as CI does.
         #[arg(long)]
         core: bool,
         /// Nodes of the cluster.

@@ -14,7 +14,7 @@ use crate::wait::secs;
 /// The usual time limit of a scenario.
 pub(crate) const SCENARIO_MAX: Duration = secs(420);
 
-/// The scenarios that `make test` runs: quick ones that cover a job's life from deployment to deletion. `make test-all` runs all.
+/// The scenarios that `.ci/run` runs: quick ones that cover a job's life from deployment to deletion. `make test-all` runs all.
 pub const CORE: &[&str] = &[
     "three_workers",
     "edit_snapshot_and_restore",

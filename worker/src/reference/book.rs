@@ -136,7 +136,7 @@ const SUMMARY: &str = "\
   - [Start orders](design/start-orders.md)
   - [Snapshots](design/snapshots.md)
   - [Tests on a real Kubernetes](design/kubernetes-tests.md)
-  - [Builds](design/builds.md)
+  - [Builds and tests](design/builds.md)
 - [Files of the storage layer](storage-format.md)
 - [Measured figures](bench/README.md)
 - [Errors](reference/errors.md)
