@@ -1695,7 +1695,6 @@ spec:
         specReplicasPath: .spec.replicas
         statusReplicasPath: .status.replicas
       status: {}
-
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -1973,7 +1972,6 @@ spec:
     # Metrics are open to the whole cluster; they contain job names, but no data.
     - ports:
         - {port: health}
-
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -1992,7 +1990,6 @@ spec:
       app.kubernetes.io/name: tiderace
       app.kubernetes.io/instance: tiderace
       app.kubernetes.io/component: operator
-
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -2004,7 +2001,6 @@ metadata:
     app.kubernetes.io/instance: tiderace
     app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -2227,7 +2223,6 @@ rules:
   verbs:
   - get
   - patch
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -2245,7 +2240,6 @@ rules:
   - apiGroups: [tiderace.dev]
     resources: [streamingjobs, streamingjobs/status, streamingsnapshots, streamingsnapshots/status]
     verbs: [get, list, watch]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -2262,7 +2256,6 @@ rules:
   - apiGroups: [tiderace.dev]
     resources: [streamingjobs, streamingsnapshots]
     verbs: [create, update, patch, delete, deletecollection]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -2278,7 +2271,6 @@ subjects:
 - kind: ServiceAccount
   name: tiderace-operator
   namespace: tiderace-system
-
 ---
 # Permissions in the operator's own namespace: its Lease and the webhook's certificate.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2308,7 +2300,6 @@ rules:
   - get
   - create
   - patch
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -2325,7 +2316,6 @@ subjects:
 - kind: ServiceAccount
   name: tiderace-operator
   namespace: tiderace-system
-
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -29,11 +29,16 @@ pub fn rendered(root: &Path) -> Result<String> {
     // Helm's ownership labels would make it reject, or adopt, objects that it didn't create.
     let body = template("tiderace-crds", &["--set", "keep=false"])? + &template("tiderace", &[])?;
     for line in body.lines() {
+        // Versions of Helm differ in the empty lines between documents.
+        if line == "---" {
+            text.truncate(text.trim_end().len() + 1);
+        }
         if !line.starts_with("# Source: ") && line.trim() != "app.kubernetes.io/managed-by: Helm" {
             text += line.trim_end();
             text.push('\n');
         }
     }
+    text.truncate(text.trim_end().len() + 1);
     Ok(text)
 }
 
