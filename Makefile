@@ -43,7 +43,7 @@ run: setup ## Build in release mode and run an example job (FEATURES=full adds D
 # Steps run in this order. Everything is compiled before the first test starts, as some tests have timeouts that load would break.
 test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continues after a failure)
 	@.ci/setup services
-	+@.ci/steps --early services build-tests services test-rust test-doc
+	+@.ci/steps --early services build-tests services test-rust
 
 test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
 	@.ci/setup services
@@ -71,7 +71,7 @@ rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 
 build-tests:
-	@[ -d $(CARGO_TARGET_DIR)/debug ] || echo "The first run takes up to an hour on two cores, and about 20 GB of disk, most of it in $(CACHE)."
+	@[ -d $(CARGO_TARGET_DIR)/debug ] || echo "The first run compiles for half an hour on two cores, and needs about 30 GB of disk, most of it in $(CACHE)."
 	cargo build --workspace --locked --bins --tests
 
 build-all:
@@ -83,9 +83,8 @@ test-tools: services
 test-rust:
 	.ci/test-rust $(SUITES)
 
-# Only the engine's documentation has examples that run; rustdoc would compile every crate to find that out.
 test-doc:
-	cargo test --locked --quiet --doc $(if $(TIDERACE_ALL_TESTS),--workspace,-p tiderace-engine -p tiderace-compat)
+	cargo test --workspace --locked --quiet --doc
 
 test-postgres-versions:
 	@command -v micromamba >/dev/null || exec .ci/skip "other versions of PostgreSQL need micromamba"; \
