@@ -110,7 +110,7 @@ test-deploy:
 	cargo build --workspace --bins --locked
 	release/test cluster $(CARGO_TARGET_DIR)/debug
 
-compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (part of make test)
+compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (make test runs all but the slow ones)
 	cargo build --workspace --bin tiderace --locked
 	cargo test --workspace --locked --quiet --test released --test items --test engine_programs --test storage_programs
 
