@@ -6,6 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use serde_json::Value;
+
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 fn cargo(arguments: &str) -> String {
@@ -57,6 +59,42 @@ fn every_make_target_builds_dependencies_with_the_same_features() {
     }
 }
 
+/// Visits the units below `unit`, each with whether only the build uses it.
+fn visit(units: &[Value], unit: &Value, is_for_build: bool, seen: &mut BTreeSet<(usize, bool)>) {
+    let at = unit.as_u64().unwrap() as usize;
+    let is_for_build = is_for_build || matches!(units[at]["target"]["kind"][0].as_str(), Some("proc-macro" | "custom-build"));
+    if seen.insert((at, is_for_build)) {
+        for dependency in units[at]["dependencies"].as_array().unwrap() {
+            visit(units, &dependency["index"], is_for_build, seen);
+        }
+    }
+}
+
+#[test]
+fn the_tests_of_one_crate_reuse_what_the_workspace_has_built() {
+    let mut command = Command::new(env!("CARGO"));
+    command.args("build --workspace --bins --tests --locked -Zunstable-options --unit-graph".split(' ')).current_dir(ROOT);
+    let graph: Value = serde_json::from_slice(&command.env("RUSTC_BOOTSTRAP", "1").output().unwrap().stdout).unwrap();
+    let (units, roots) = (graph["units"].as_array().unwrap(), graph["roots"].as_array().unwrap());
+    let below = |roots: &[&Value]| {
+        let mut seen = BTreeSet::new();
+        for root in roots {
+            visit(units, root, false, &mut seen);
+        }
+        seen
+    };
+    let unit = |root: &Value| &units[root.as_u64().unwrap() as usize];
+    let (all, linked) =
+        (below(&Vec::from_iter(roots)), roots.iter().find(|root| unit(root)["target"]["name"] == "linked").unwrap());
+    for root in roots {
+        let own = below(&[root, linked]);
+        if let Some((at, _)) = own.iter().find(|(at, _)| all.contains(&(*at, false)) && !own.contains(&(*at, false))) {
+            let (missing, package) = (&units[*at]["pkg_id"], &unit(root)["pkg_id"]);
+            panic!("the tests of {package} compile {missing} again: add it to the dev-dependencies of features/Cargo.toml");
+        }
+    }
+}
+
 fn has_tests(path: &Path) -> bool {
     if path.is_dir() {
         return fs::read_dir(path).unwrap().any(|entry| has_tests(&entry.unwrap().path()));
@@ -68,7 +106,7 @@ fn has_tests(path: &Path) -> bool {
 /// `test = false` saves linking an empty executable, and would hide a test that is added later.
 #[test]
 fn exactly_the_libraries_and_programs_with_unit_tests_are_tested() {
-    let metadata: serde_json::Value = serde_json::from_str(&cargo("metadata --no-deps --format-version 1")).unwrap();
+    let metadata: Value = serde_json::from_str(&cargo("metadata --no-deps --format-version 1")).unwrap();
     for target in metadata["packages"].as_array().unwrap().iter().flat_map(|package| package["targets"].as_array().unwrap()) {
         let file = Path::new(target["src_path"].as_str().unwrap());
         let source = match target["kind"][0].as_str().unwrap() {
