@@ -3,6 +3,7 @@
 //! `RECORD=1 cargo test --workspace --test released` at the commit of a release writes what these tests compare with.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod answers;
 mod jobs;
 mod offered;
 mod queries;

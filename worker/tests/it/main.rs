@@ -19,6 +19,7 @@ mod layouts;
 mod object_stores;
 mod plan_versions;
 mod queries;
+mod released;
 mod reporting;
 mod rescale;
 mod savepoints;

@@ -111,6 +111,11 @@ impl Site {
         site
     }
 
+    /// For a job that has been fed this many files already.
+    pub fn after_files(files: u64) -> Self {
+        Self { files, ..Self::new() }
+    }
+
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }

@@ -1,4 +1,4 @@
-//! Each stateful operator resumes from the checkpoints of a release (`compat/2/operators`), and ends with that release's answer.
+//! Each stateful operator resumes from the checkpoints of a release (`compat/N/operators`), and ends with that release's answer.
 
 use std::fs;
 use std::ops::Bound;
@@ -83,19 +83,29 @@ fn lies_in_own_vnodes(folder: &Path, core: usize, cores: usize, after: u64) -> a
 
 #[test]
 fn operators_go_on_from_checkpoints_of_format_2() {
-    all_go_on(|cores| cores);
+    all_go_on(2, |cores| cores);
+}
+
+#[test]
+fn operators_go_on_from_checkpoints_of_format_3() {
+    all_go_on(3, |cores| cores);
 }
 
 /// From six cores on, core 0 doesn't own the vnode of the empty key.
 #[test]
 fn operators_go_on_from_checkpoints_of_format_2_on_other_cores() {
-    all_go_on(|cores| if cores == 1 { 6 } else { 3 });
+    all_go_on(2, |cores| if cores == 1 { 6 } else { 3 });
 }
 
-fn all_go_on(rescale: fn(usize) -> usize) {
+#[test]
+fn operators_go_on_from_checkpoints_of_format_3_on_other_cores() {
+    all_go_on(3, |cores| if cores == 1 { 6 } else { 3 });
+}
+
+fn all_go_on(format: u32, rescale: fn(usize) -> usize) {
     let scratch = tempfile::tempdir().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/2/operators/killed.tar.gz");
-    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(scratch.path()).status().unwrap().success());
+    let archive = format!("{}/../compat/{format}/operators/killed.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(scratch.path()).status().unwrap().success());
     let jobs: Vec<_> = fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(jobs.len() >= 50);
     let failure =
