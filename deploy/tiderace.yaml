@@ -293,6 +293,19 @@ spec:
                   the manifest. Cluster only.
                 nullable: true
                 properties:
+                  allowStaleRows:
+                    description: In mode Rewind, accepts that a sink has updated rows
+                      since the snapshot. A key that the job doesn't write again keeps
+                      its row.
+                    nullable: true
+                    type: boolean
+                  job:
+                    description: With `newestIn`, the job that took the snapshot,
+                      as NAME or NAMESPACE/NAME. Defaults to this job's name.
+                    maxLength: 317
+                    minLength: 1
+                    nullable: true
+                    type: string
                   mode:
                     description: How a restored job relates to the one that wrote
                       the savepoint.
@@ -306,6 +319,13 @@ spec:
                     description: Namespace of that snapshot. Defaults to the job's.
                       A snapshot of another namespace must be in S3.
                     maxLength: 63
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  newestIn:
+                    description: A folder of snapshots in S3, as in `spec.snapshots.uri`.
+                      The job's newest complete snapshot there is restored.
+                    maxLength: 512
                     minLength: 1
                     nullable: true
                     type: string
@@ -331,8 +351,9 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: restoreFrom needs exactly one of snapshot and uri
-                  rule: has(self.snapshot) != has(self.uri)
+                - message: restoreFrom needs exactly one of snapshot, uri and newestIn
+                  rule: 'has(self.newestIn) ? !has(self.snapshot) && !has(self.uri)
+                    : has(self.snapshot) != has(self.uri)'
               seccomp:
                 description: Seccomp profile of the pods. Defaults to the container
                   runtime's profile. Cluster only.
@@ -723,6 +744,14 @@ spec:
                     - Automatic
                     - Never
                     type: string
+                  takeOverFrom:
+                    description: The job, as NAMESPACE/NAME, whose checkpoint directory
+                      this one may take over. That job must not be running.
+                    maxLength: 317
+                    minLength: 3
+                    nullable: true
+                    pattern: ^[a-z0-9-]+/[a-z0-9.-]+$
+                    type: string
                 type: object
             required:
             - sql
@@ -989,12 +1018,23 @@ spec:
                       changes the job. It moves to `status.state` when they start.
                     nullable: true
                     properties:
+                      appliedRestores:
+                        description: The IDs of `spec.restoreFrom`, if an earlier
+                          change has applied it.
+                        items:
+                          type: string
+                        type: array
                       expectsState:
                         default: false
                         description: Whether the workers must find a checkpoint.
                         type: boolean
                       id:
                         description: Identifies the change.
+                        type: string
+                      owner:
+                        description: The job, as NAMESPACE/NAME, that the checkpoints
+                          record as their owner.
+                        nullable: true
                         type: string
                       policy:
                         description: What the workers do with state that does not
@@ -1021,6 +1061,10 @@ spec:
                         description: The savepoint that replaces the state.
                         nullable: true
                         properties:
+                          allowStaleRows:
+                            description: Whether the sinks' targets may have updates
+                              from after the savepoint.
+                            type: boolean
                           id:
                             default: ""
                             description: Identifies the request. A worker carries
@@ -1035,10 +1079,21 @@ spec:
                             - Rewind
                             - Fork
                             type: string
+                          newestOf:
+                            description: 'If set, `uri` is a folder of snapshots,
+                              and the newest of this job is restored: NAME or NAMESPACE/NAME.'
+                            nullable: true
+                            type: string
+                          portableId:
+                            description: Identifies the request also in a copy of
+                              the job in another namespace.
+                            nullable: true
+                            type: string
                           uri:
                             default: ""
-                            description: '`s3://…`, `https://HOST:8443` of a pod that
-                              serves a snapshot, or `pin:NAME`.'
+                            description: |-
+                              `s3://…`, `https://HOST:8443` of a pod that serves a snapshot, or `pin:NAME`. Empty while the snapshot is missing: the
+                              worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
                       snapshot:
@@ -1053,6 +1108,11 @@ spec:
                         - Committed
                         - Releasing
                         - Done
+                        type: string
+                      takeOverFrom:
+                        description: Another owner whose checkpoints the workers may
+                          take over.
+                        nullable: true
                         type: string
                       workers:
                         description: The number of workers.
@@ -1438,12 +1498,23 @@ spec:
                     description: What the deployed workers were told to start from.
                     nullable: true
                     properties:
+                      appliedRestores:
+                        description: The IDs of `spec.restoreFrom`, if an earlier
+                          change has applied it.
+                        items:
+                          type: string
+                        type: array
                       expectsState:
                         default: false
                         description: Whether the workers must find a checkpoint.
                         type: boolean
                       id:
                         description: Identifies the change.
+                        type: string
+                      owner:
+                        description: The job, as NAMESPACE/NAME, that the checkpoints
+                          record as their owner.
+                        nullable: true
                         type: string
                       policy:
                         description: What the workers do with state that does not
@@ -1470,6 +1541,10 @@ spec:
                         description: The savepoint that replaces the state.
                         nullable: true
                         properties:
+                          allowStaleRows:
+                            description: Whether the sinks' targets may have updates
+                              from after the savepoint.
+                            type: boolean
                           id:
                             default: ""
                             description: Identifies the request. A worker carries
@@ -1484,10 +1559,21 @@ spec:
                             - Rewind
                             - Fork
                             type: string
+                          newestOf:
+                            description: 'If set, `uri` is a folder of snapshots,
+                              and the newest of this job is restored: NAME or NAMESPACE/NAME.'
+                            nullable: true
+                            type: string
+                          portableId:
+                            description: Identifies the request also in a copy of
+                              the job in another namespace.
+                            nullable: true
+                            type: string
                           uri:
                             default: ""
-                            description: '`s3://…`, `https://HOST:8443` of a pod that
-                              serves a snapshot, or `pin:NAME`.'
+                            description: |-
+                              `s3://…`, `https://HOST:8443` of a pod that serves a snapshot, or `pin:NAME`. Empty while the snapshot is missing: the
+                              worker then waits, unless it has carried the request out before.
                             type: string
                         type: object
                       snapshot:
@@ -1502,6 +1588,11 @@ spec:
                         - Committed
                         - Releasing
                         - Done
+                        type: string
+                      takeOverFrom:
+                        description: Another owner whose checkpoints the workers may
+                          take over.
+                        nullable: true
                         type: string
                       workers:
                         description: The number of workers.

@@ -110,6 +110,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="TideraceJobRestarts", job_name="sick"}', value: 1}
           - {labels: '{alertname="TideraceJobStandsStill", job_name="still"}', value: 1}
+  - name: failing snapshots, dropped state and lasting warnings raise alerts
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="sick", type="SnapshotFailing"}', values: "1x30"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="sick", type="StateDropped"}', values: "1x30"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="sick", type="Warning"}', values: "1x30"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="well", type="Warning"}', values: "_x17 1x12"}
+    promql_expr_test:
+      - expr: count by (alertname, job_name) (ALERTS{job_name!="", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TideraceSnapshotsFail", job_name="sick"}', value: 1}
+          - {labels: '{alertname="TideraceStateDropped", job_name="sick"}', value: 1}
+          - {labels: '{alertname="TideraceJobWarning", job_name="sick"}', value: 1}
   - name: connector alerts fire for lasting trouble, and not for a short outage or while catching up
     interval: 1m
     input_series:

@@ -9,7 +9,8 @@ use crate::admin::v1::RestoreMode;
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
-    validation = Rule::new("has(self.snapshot) != has(self.uri)").message("restoreFrom needs exactly one of snapshot and uri")
+    validation = Rule::new("has(self.newestIn) ? !has(self.snapshot) && !has(self.uri) : has(self.snapshot) != has(self.uri)")
+        .message("restoreFrom needs exactly one of snapshot, uri and newestIn")
 )]
 #[non_exhaustive]
 pub struct RestoreFrom {
@@ -28,9 +29,23 @@ pub struct RestoreFrom {
     #[schemars(length(min = 1, max = 1024))]
     pub uri: Option<String>,
 
+    /// A folder of snapshots in S3, as in `spec.snapshots.uri`. The job's newest complete snapshot there is restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 512))]
+    pub newest_in: Option<String>,
+
+    /// With `newestIn`, the job that took the snapshot, as NAME or NAMESPACE/NAME. Defaults to this job's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 317))]
+    pub job: Option<String>,
+
     /// How the job relates to the one that wrote the state. Defaults to Continue, which never repeats output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<RestoreMode>,
+
+    /// In mode Rewind, accepts that a sink has updated rows since the snapshot. A key that the job doesn't write again keeps its row.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_stale_rows: Option<bool>,
 
     /// Any text. Change it to restore from the same source again.
     #[serde(default, skip_serializing_if = "Option::is_none")]

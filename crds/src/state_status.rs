@@ -146,6 +146,15 @@ pub struct Order {
     /// Whether the workers must find a checkpoint.
     #[serde(default)]
     pub expects_state: bool,
+    /// The job, as NAMESPACE/NAME, that the checkpoints record as their owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Another owner whose checkpoints the workers may take over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub take_over_from: Option<String>,
+    /// The IDs of `spec.restoreFrom`, if an earlier change has applied it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub applied_restores: Vec<String>,
 }
 
 /// How far a change has come.

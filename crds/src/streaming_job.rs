@@ -428,6 +428,11 @@ pub struct Upgrade {
     #[schemars(length(min = 1, max = 63))]
     pub allow_dropped_state: Option<String>,
 
+    /// The job, as NAMESPACE/NAME, whose checkpoint directory this one may take over. That job must not be running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 3, max = 317), regex(pattern = r"^[a-z0-9-]+/[a-z0-9.-]+$"))]
+    pub take_over_from: Option<String>,
+
     /// Seconds within which the workers must become ready. After that the Stalled condition reports the cause, and the operator
     /// keeps trying.
     #[serde(default = "progress_deadline_default")]
@@ -444,6 +449,7 @@ impl Default for Upgrade {
         Self {
             mode: None,
             allow_dropped_state: None,
+            take_over_from: None,
             progress_deadline_seconds: progress_deadline_default(),
             rollback: Rollback::default(),
         }

@@ -59,6 +59,29 @@ groups:
           summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} keeps failing"
           description: "Its worker was restarted {{ $value | humanize }} times within half an hour."
           runbook: "kubectl tiderace -n {{ $labels.job_namespace }} status {{ $labels.job_name }} shows the last errors"
+      - alert: TideraceSnapshotsFail
+        expr: max by (job_namespace, job_name) (tiderace_operator_job_condition{type="SnapshotFailing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Snapshots of StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} fail"
+          description: Its newest automatic snapshot has failed, or a scheduled one is overdue.
+          runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition SnapshotFailing says why"
+      - alert: TideraceStateDropped
+        expr: max by (job_namespace, job_name) (tiderace_operator_job_condition{type="StateDropped"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} dropped state"
+          description: Its results may lack earlier rows, and its output may repeat.
+          runbook: The job's condition StateDropped says how to get the state back; to accept the loss, set spec.upgrade.allowDroppedState.
+      - alert: TideraceJobWarning
+        expr: max by (job_namespace, job_name) (tiderace_operator_job_condition{type="Warning"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} has a warning"
+          description: The job has a problem that doesn't stop it yet, such as a volume that is lost or being deleted.
+          runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition Warning says what to do"
       - alert: TideraceJobLag
         # An idle source is not behind, so this requires rows to be arriving or queued.
         expr: >-

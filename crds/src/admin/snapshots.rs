@@ -43,13 +43,16 @@ pub struct SnapshotRequest {
     /// `s3://BUCKET/PREFIX` to upload the savepoint to. Without it, the checkpoint is only pinned, for `tiderace snapshot-copy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uri: Option<String>,
+    /// The job, as NAMESPACE/NAME, for the savepoint to record as its owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 impl SnapshotRequest {
     /// A request to pin the job's next checkpoint.
     #[must_use]
     pub fn new(name: impl Into<String>, epoch: u64) -> Self {
-        Self { name: name.into(), epoch, pin: None, uri: None }
+        Self { name: name.into(), epoch, pin: None, uri: None, owner: None }
     }
 }
 

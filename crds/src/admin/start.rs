@@ -38,6 +38,15 @@ pub struct StartOrder {
     pub expects_state: bool,
     /// Whether the working directory is a persistent volume. If so, checkpoints are on by default.
     pub has_volume: bool,
+    /// The job, as NAMESPACE/NAME. Its checkpoints record it, and the worker refuses those of another in a shared directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Another owner whose checkpoints the job may take over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub take_over_from: Option<String>,
+    /// IDs of restores that earlier orders have carried out, for the checkpoints to record.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub applied_restores: Vec<String>,
 }
 
 impl StartOrder {
@@ -70,17 +79,32 @@ pub enum StatePolicy {
 pub struct RestoreOrder {
     /// Identifies the request. A worker carries out each one once.
     pub id: String,
-    /// `s3://…`, `https://HOST:8443` of a pod that serves a snapshot, or `pin:NAME`.
+    /// `s3://…`, `https://HOST:8443` of a pod that serves a snapshot, or `pin:NAME`. Empty while the snapshot is missing: the
+    /// worker then waits, unless it has carried the request out before.
     pub uri: String,
     /// How the job relates to the one that wrote the savepoint.
     pub mode: RestoreMode,
+    /// Identifies the request also in a copy of the job in another namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub portable_id: Option<String>,
+    /// If set, `uri` is a folder of snapshots, and the newest of this job is restored: NAME or NAMESPACE/NAME.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_of: Option<String>,
+    /// Whether the sinks' targets may have updates from after the savepoint.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_stale_rows: bool,
 }
 
 impl RestoreOrder {
     /// An order to start from the savepoint at `uri`.
     #[must_use]
     pub fn new(id: impl Into<String>, uri: impl Into<String>, mode: RestoreMode) -> Self {
-        Self { id: id.into(), uri: uri.into(), mode }
+        Self { id: id.into(), uri: uri.into(), mode, ..Self::default() }
+    }
+
+    /// All IDs of the request.
+    pub fn ids(&self) -> impl Iterator<Item = &String> {
+        self.portable_id.iter().chain([&self.id])
     }
 }
 

@@ -45,8 +45,9 @@ fn each_rule_refuses_what_it_is_for() {
         ("/spec/replicas", json!(257), "replicas may not be more than maxParallelism"),
         ("/spec/replicas", json!(0), "`state: Suspended`"),
         ("/spec/serving", json!({"roles": [{"name": "a:b", "passwordSecretRef": {"name": "n", "key": "k"}}]}), "a role's name"),
-        ("/spec/restoreFrom", json!({"nonce": "1"}), "exactly one of snapshot and uri"),
-        ("/spec/restoreFrom", json!({"snapshot": "a", "uri": "s3://b/c"}), "exactly one of snapshot and uri"),
+        ("/spec/restoreFrom", json!({"newestIn": "s3://b", "uri": "s3://b/c"}), "exactly one of"),
+        ("/spec/restoreFrom", json!({"nonce": "1"}), "exactly one of snapshot, uri and newestIn"),
+        ("/spec/restoreFrom", json!({"snapshot": "a", "uri": "s3://b/c"}), "exactly one of snapshot, uri and newestIn"),
         (
             "/spec/restartPolicy",
             json!({"initialBackoffSeconds": 9, "maxBackoffSeconds": 8}),

@@ -3,12 +3,12 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::Api;
 use tiderace_crds::admin::v1::StartOrder;
-use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus, UpgradeMode};
 
 use crate::controller::context::Context;
 use crate::controller::decide::{
-    ChangeFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, final_snapshot_name, pod_count,
-    wants_restore,
+    ChangeFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot, final_snapshot_name,
+    pod_count, upgrade_mode, wants_restore,
 };
 use crate::controller::execute::{ExecuteError, at, gone, only};
 use crate::controller::observe::Observation;
@@ -16,7 +16,7 @@ use crate::controller::render::Scale;
 use crate::snapshots::{self, Pin, Trigger, Wanted};
 
 impl Context {
-    /// Reads the facts of a change. A job that is not changing costs no call.
+    /// Reads the facts of a change. A job that is not changing, and has no automatic snapshots, costs no call.
     pub(crate) async fn observe_change(
         &self,
         job: &Job,
@@ -38,12 +38,15 @@ impl Context {
         let is_pin = job.spec.restore_from.as_ref().is_some_and(|from| from.pin().is_some());
         let is_changed =
             matches!(&observed.target, Target::Revision(revision) if accepted_image(job, status, revision).is_none());
+        let has_automatic = job.spec.snapshots.as_ref().is_some_and(|snapshots| snapshots.schedule.is_some())
+            || upgrade_mode(&job.spec, status, self.default_upgrade_mode) == Some(UpgradeMode::Savepoint);
         let wanted = Wanted {
-            restore: !is_deleted && !is_pin && wants_restore(job, status),
+            restore: !is_deleted && !is_pin && (wants_restore(job, status) || awaits_snapshot(status)),
+            health: !is_deleted && has_automatic,
             copies: !is_deleted && is_changed && status.operation.is_none() && status.state.checkpoint_format.is_some(),
             final_snapshot: awaited.as_deref(),
         };
-        let snapshots = snapshots::facts(self, job, wanted).await?;
+        let snapshots = snapshots::facts(self, job, status, wanted).await?;
         let may_hold_output = self.may_hold_output(job, status, observed).await?;
         Ok(ChangeFacts { default_mode: self.default_upgrade_mode, snapshots, template_order, may_hold_output })
     }
@@ -75,7 +78,10 @@ impl Context {
     ) -> Result<(), ExecuteError> {
         match action {
             StateAction::SnapshotPin { name, revision, image } => {
-                let pin = Pin { name: name.clone(), revision: revision.clone(), image: image.clone() };
+                let is_replaced = status.state.order.as_ref().is_some_and(|order| {
+                    order.restore.is_some() || status.state.dropped.as_ref().is_some_and(|dropped| dropped.order_id == order.id)
+                });
+                let pin = Pin { name: name.clone(), revision: revision.clone(), image: image.clone(), is_replaced };
                 let result = snapshots::create(self, job, name, Trigger::Upgrade, Some(&pin)).await;
                 self.warn_on_rejection(job, "snapshot", SNAPSHOT_FAILED, result)
             }

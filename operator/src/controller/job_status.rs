@@ -9,14 +9,14 @@ use tiderace_crds::v1alpha1::{OperationKind, OrderStage, OutcomeKind, Phase, Ste
 
 use crate::controller::cache::{JobKey, StoredStatus};
 use crate::controller::context::Context;
-use crate::controller::decide::{Job, Reason, STATE_DROPPED, WORKER_MISSING};
+use crate::controller::decide::{Job, Reason, SNAPSHOT_FAILING, STATE_DROPPED, WORKER_MISSING};
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::render::RENDERER_VERSION;
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 12] = [
+const CONDITIONS: [&str; 13] = [
     "Ready",
     "Stalled",
     "Reconciling",
@@ -25,6 +25,7 @@ const CONDITIONS: [&str; 12] = [
     "Warning",
     WORKER_MISSING,
     STATE_DROPPED,
+    SNAPSHOT_FAILING,
     Notice::WATERMARK_HELD,
     Notice::CONNECTOR_WAITING,
     Notice::REPLICATION_SLOT,
@@ -116,8 +117,8 @@ pub fn read_status(object: &DynamicObject) -> StreamingJobStatus {
 
 /// Whether the object holds `status`, apart from what an outdated CRD drops.
 fn is_stored(object: &DynamicObject, status: &StreamingJobStatus) -> bool {
-    /// Pointers to the fields that the CRDs of version 0.1 lack.
-    const LATER: [&str; 9] = [
+    /// Pointers to the fields that the CRDs of earlier versions lack.
+    const LATER: &[&str] = &[
         "/workers",
         "/state",
         "/history",
@@ -127,6 +128,12 @@ fn is_stored(object: &DynamicObject, status: &StreamingJobStatus) -> bool {
         "/plan/stateOf",
         "/plan/state",
         "/plan/stateMessage",
+        "/state/order/owner",
+        "/state/order/appliedRestores",
+        "/state/order/restore/portableId",
+        "/operation/order/owner",
+        "/operation/order/appliedRestores",
+        "/operation/order/restore/portableId",
     ];
     // Compare as JSON: the value sent may be more precise than the one that the API server returns.
     let (stored, mut sent) = (json!(read_status(object)), json!(status));

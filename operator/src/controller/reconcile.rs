@@ -307,6 +307,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     let observation = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
     let mut decision = decide(&job, &before, &observation.observed, context.now());
     context.metrics.update_job(&job, &decision.status);
+    context.metrics.set_last_snapshot([&job.namespace, &job.name], observation.observed.change.snapshots.health.last_complete);
     record_span(&job, &before, &decision.status);
     if differs_only_in_progress(&before, &decision.status) && !context.cache.watches.may_write_progress(&key) {
         keep_progress(&before, &mut decision.status);

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
 use serde_json::{Value, json};
+use tiderace_crds::admin::v1::RestoreMode;
 use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
 use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, UpgradeMode};
 
@@ -63,6 +64,15 @@ fn invalid_state(spec: &StreamingJobSpec) -> Option<String> {
         };
         if from.uri.as_deref().is_some_and(|uri| !is_s3(uri) && !from.pin().is_some_and(is_name)) {
             return Some("spec.restoreFrom.uri must be s3://BUCKET/PATH or pin:NAME".to_owned());
+        }
+        if from.newest_in.as_deref().is_some_and(|uri| !is_s3(uri)) {
+            return Some("spec.restoreFrom.newestIn must be s3://BUCKET/PATH".to_owned());
+        }
+        if from.job.is_some() && from.newest_in.is_none() {
+            return Some("spec.restoreFrom.job applies only to newestIn: remove it".to_owned());
+        }
+        if from.allow_stale_rows == Some(true) && from.mode != Some(RestoreMode::Rewind) {
+            return Some("spec.restoreFrom.allowStaleRows applies only to the mode Rewind: set that, or remove it".to_owned());
         }
         if [&from.snapshot, &from.namespace].into_iter().flatten().any(|name| !is_name(name)) {
             return Some("spec.restoreFrom.snapshot and namespace must be names of Kubernetes objects".to_owned());
@@ -135,6 +145,9 @@ mod tests {
             (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "pin:../a"}}), "spec.restoreFrom.uri must be"),
             (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"snapshot": "a/b"}}), "names of Kubernetes objects"),
             (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "namespace": "c"}}), "only to a snapshot"),
+            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"newestIn": "/backups"}}), "newestIn must be"),
+            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "job": "c"}}), "only to newestIn"),
+            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "allowStaleRows": true}}), "the mode Rewind"),
             (json!({"storage": {"size": "1Gi"}, "snapshots": {"uri": "/backups"}}), "spec.snapshots.uri must be"),
             (json!({"storage": {"size": "1Gi"}, "snapshots": {"schedule": "often"}}), "spec.snapshots.schedule: "),
             (json!({"serving": {"allowFrom": [{"podSelector": {}}, {"podSelector": {"app": "a"}}]}}), "allowFrom[1] must be"),

@@ -23,6 +23,7 @@ use kube::runtime::utils::Backoff;
 use kube::runtime::{Predicate, WatchStreamExt, predicates, watcher};
 use kube::{Client, ResourceExt};
 use serde::de::DeserializeOwned;
+use tiderace_crds::v1alpha1::StreamingSnapshot;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -126,6 +127,8 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         changes::<PersistentVolumeClaim>(&client, namespace.as_deref()),
         job_of(&resource, &context, Part::Workload),
     );
+    controller = controller
+        .watches_stream(changes::<StreamingSnapshot>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
     // Watch the job's otherwise static objects, so that an external deletion is repaired at once.
     controller = controller.watches_stream(
         without_errors(watch_all::<Secret>(&client, namespace.as_deref(), paged())),

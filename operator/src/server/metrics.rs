@@ -8,12 +8,12 @@ use prometheus::{
 };
 use tiderace_crds::v1alpha1::{Lag, Phase, StreamingJobStatus};
 
-use crate::controller::decide::Job;
+use crate::controller::decide::{Job, SNAPSHOT_FAILING, STATE_DROPPED};
 
 /// Conditions that every job has a series of, 0 or 1.
 const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "PlanValid"];
 /// Conditions that have a series only while they are True.
-const OPTIONAL_CONDITIONS: [&str; 1] = ["Warning"];
+const OPTIONAL_CONDITIONS: [&str; 3] = ["Warning", STATE_DROPPED, SNAPSHOT_FAILING];
 
 /// A cheaply cloneable handle to all metrics.
 #[derive(Clone)]
@@ -33,6 +33,7 @@ struct Inner {
     job_replicas: IntGaugeVec,
     job_restarts: IntCounterVec,
     job_lag: GaugeVec,
+    job_last_snapshot: IntGaugeVec,
     operation_seconds: HistogramVec,
     webhook_requests: IntCounterVec,
     connections: IntGaugeVec,
@@ -110,6 +111,11 @@ impl Metrics {
                 &["job_namespace", "job_name"],
             ),
             job_lag,
+            job_last_snapshot: gauges(
+                "job_last_snapshot_timestamp_seconds",
+                "When the newest complete snapshot of a job with automatic snapshots was requested",
+                &["job_namespace", "job_name"],
+            ),
             operation_seconds: histograms(
                 "operation_duration_seconds",
                 "Duration of the steps of operations",
@@ -243,6 +249,15 @@ impl Metrics {
         }
     }
 
+    pub(crate) fn set_last_snapshot(&self, labels: [&str; 2], time: Option<jiff::Timestamp>) {
+        match time {
+            Some(time) => self.0.job_last_snapshot.with_label_values(&labels).set(time.as_second()),
+            None => {
+                let _absent = self.0.job_last_snapshot.remove_label_values(&labels);
+            }
+        }
+    }
+
     /// Removes a deleted job's series, unless they now belong to another job of the same name.
     pub fn forget(&self, uid: &str) {
         let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -268,6 +283,7 @@ impl Metrics {
         }
         let _absent = self.0.job_restarts.remove_label_values(&labels);
         self.set_lag(labels, None);
+        self.set_last_snapshot(labels, None);
     }
 }
 

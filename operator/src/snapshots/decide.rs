@@ -14,7 +14,8 @@ use kube::ResourceExt;
 use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotState};
 use tiderace_crds::v1alpha1::{DeletionPolicy, SnapshotPhase, SnapshotSource, StreamingSnapshot, StreamingSnapshotStatus};
 
-use super::object::{Trigger, id_of, phase_of, pin_of, trigger_of};
+use super::location::{self, Location};
+use super::object::{Trigger, id_of, is_of, phase_of, pin_of, trigger_of};
 use crate::controller::decide::{WantedCondition, find, problems_text, transition};
 use crate::controller::render::names::FINALIZER;
 
@@ -80,6 +81,8 @@ pub(super) struct Facts {
 pub(super) enum Step {
     /// Add the finalizer and the job's label.
     Hold,
+    /// Write this [`Location`] to its annotation.
+    Annotate(String),
     /// Keep the revision's manifest, then write this status.
     Begin(StreamingSnapshotStatus),
     /// Write this status.
@@ -103,19 +106,22 @@ pub(super) enum Step {
 /// Decides the next step.
 pub(super) fn decide(snapshot: &StreamingSnapshot, facts: &Facts, now: Timestamp) -> Step {
     let status = snapshot.status.clone().unwrap_or_default();
-    // A job of the same name that was created later is another job.
-    let job = facts.job.as_ref().filter(|job| status.source.as_ref().is_none_or(|source| source.job_uid == job.uid));
+    let job = facts.job.as_ref().filter(|job| is_of(snapshot, &job.uid));
     let decider = Decider { snapshot, facts, job, status, now };
     let is_held = snapshot.finalizers().iter().any(|finalizer| finalizer == FINALIZER);
     match (&snapshot.metadata.deletion_timestamp, is_held) {
         (Some(_), false) => Step::Wait(None),
         (Some(deleted_at), true) => decider.delete(deleted_at.0),
         (None, false) => Step::Hold,
-        (None, true) => match phase_of(snapshot) {
-            SnapshotPhase::Pending => decider.begin(),
-            SnapshotPhase::Taking => decider.take(),
-            SnapshotPhase::Copying => decider.copy(),
-            _ => decider.release(),
+        (None, true) => match (location::update(snapshot), phase_of(snapshot)) {
+            (Some(text), _) => Step::Annotate(text),
+            (None, SnapshotPhase::Pending) => match location::recorded(snapshot) {
+                Some(location) => decider.recover(location),
+                None => decider.begin(),
+            },
+            (None, SnapshotPhase::Taking) => decider.take(),
+            (None, SnapshotPhase::Copying) => decider.copy(),
+            (None, _) => decider.release(),
         },
     }
 }
@@ -130,6 +136,26 @@ struct Decider<'a> {
 }
 
 impl Decider<'_> {
+    /// Gives an object that has lost its status that of its annotation.
+    fn recover(mut self, location: Location) -> Step {
+        let mut status = match location.status {
+            Some(saved) => {
+                let (message, completed_at) = (saved_text(&saved), saved.completed_at.clone());
+                self.status = saved;
+                let message = format!("{message}, as this object recorded before it was recreated; the files were not checked");
+                let mut status = self.enter(SnapshotPhase::Complete, "Recreated", message);
+                status.completed_at = completed_at;
+                status
+            }
+            None => {
+                let message = "this object was recreated from a snapshot that was not complete: take another".to_owned();
+                self.enter(SnapshotPhase::Failed, "Recreated", message)
+            }
+        };
+        status.holds_pin = false;
+        Step::Record(status)
+    }
+
     fn begin(mut self) -> Step {
         let (spec, name) = (&self.snapshot.spec, &self.snapshot.spec.job_ref.name);
         let Some(job) = self.job else {
@@ -249,6 +275,9 @@ impl Decider<'_> {
         }
         // A volume is owned by the snapshot, so Kubernetes deletes it.
         let Some(uri) = self.status.uri.clone().filter(|_| !is_kept) else { return Step::LetGo { kept: None } };
+        if location::is_recreated(self.snapshot) {
+            return Step::LetGo { kept: Some("this object was recreated, and the original may still need the files".to_owned()) };
+        }
         match &self.facts.disposal {
             None => Step::Dispose,
             Some(Helper::Succeeded(_)) => Step::LetGo { kept: None },
@@ -261,10 +290,7 @@ impl Decider<'_> {
     fn complete(mut self, reply: Option<&SnapshotReply>) -> Step {
         self.status.checkpoint = reply.and_then(|reply| reply.checkpoint).or(self.status.checkpoint);
         self.status.bytes = reply.and_then(|reply| reply.bytes).or(self.status.bytes);
-        let message = match (&self.status.uri, &self.status.claim_name) {
-            (Some(uri), _) => format!("saved to {uri}"),
-            (None, claim) => format!("saved to the volume claim {}", claim.as_deref().unwrap_or_default()),
-        };
+        let message = saved_text(&self.status);
         Step::Record(self.enter(SnapshotPhase::Complete, "Saved", message))
     }
 
@@ -324,6 +350,13 @@ impl Decider<'_> {
         self.status.started_at.get_or_insert(Time(self.now));
         self.status.completed_at = matches!(phase, SnapshotPhase::Complete | SnapshotPhase::Failed).then_some(Time(self.now));
         self.status
+    }
+}
+
+fn saved_text(status: &StreamingSnapshotStatus) -> String {
+    match (&status.uri, &status.claim_name) {
+        (Some(uri), _) => format!("saved to {uri}"),
+        (None, claim) => format!("saved to the volume claim {}", claim.as_deref().unwrap_or_default()),
     }
 }
 

@@ -6,8 +6,12 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::ADMIN_PORT;
 use tiderace_crds::v1alpha1::{NetworkPolicyMode, SnapshotPhase, StreamingJobStatus, StreamingSnapshot};
 
+use super::health::{Health, health};
 use super::helpers::{self, ensure};
-use super::object::{self, KIND, PIN_ANNOTATIONS, Pin, RESTORER_PREFIX, TRIGGER_LABEL, Trigger, message_of, phase_of};
+use super::object::{
+    self, JOB_UID_ANNOTATION, KIND, PIN_ANNOTATIONS, Pin, REPLACED_ANNOTATION, RESTORER_PREFIX, TRIGGER_LABEL, Trigger,
+    message_of, phase_of,
+};
 use super::render::{self, RESTORE_LABEL};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
@@ -26,6 +30,8 @@ pub(crate) struct Wanted<'a> {
     pub restore: bool,
     /// Whether a snapshot is being copied from the workers.
     pub copies: bool,
+    /// Whether the automatic snapshots work.
+    pub health: bool,
     /// The name of a snapshot that an upgrade or a deletion waits for.
     pub final_snapshot: Option<&'a str>,
 }
@@ -35,6 +41,7 @@ pub(crate) struct Wanted<'a> {
 pub(crate) struct SnapshotFacts {
     pub restore: Option<RestoreFacts>,
     pub is_copying: bool,
+    pub health: Health,
     /// `None` until it is created.
     pub final_snapshot: Option<FinalSnapshot>,
 }
@@ -59,17 +66,26 @@ pub(crate) enum FinalSnapshot {
 }
 
 /// Reads the facts that a pass wants.
-pub(crate) async fn facts(context: &Context, job: &Job, wanted: Wanted<'_>) -> Result<SnapshotFacts, kube::Error> {
+pub(crate) async fn facts(
+    context: &Context,
+    job: &Job,
+    status: &StreamingJobStatus,
+    wanted: Wanted<'_>,
+) -> Result<SnapshotFacts, kube::Error> {
     let mut facts = SnapshotFacts::default();
     if wanted.restore {
         facts.restore = resolve(context, job).await?;
+    }
+    let snapshots = if wanted.copies || wanted.health { object::list(context, job).await? } else { Vec::new() };
+    if wanted.health {
+        facts.health = health(job, status, &snapshots, context.now());
     }
     if wanted.copies {
         let is_copying = |snapshot: &StreamingSnapshot| {
             matches!(phase_of(snapshot), SnapshotPhase::Taking | SnapshotPhase::Copying)
                 && snapshot.metadata.deletion_timestamp.is_none()
         };
-        facts.is_copying = object::list(context, &job.namespace, &job.name).await?.iter().any(is_copying);
+        facts.is_copying = snapshots.iter().any(is_copying);
     }
     if let Some(name) = wanted.final_snapshot {
         facts.final_snapshot =
@@ -92,11 +108,15 @@ pub(crate) async fn create(
 ) -> Result<(), ExecuteError> {
     let labels = json!({JOB_LABEL: job.name, MANAGED_BY_LABEL: FIELD_MANAGER, TRIGGER_LABEL: trigger.word()});
     let mut snapshot = json!({
-        "apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name, "labels": labels}, "spec": {"jobRef": {"name": job.name}},
+        "apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name, "labels": labels, "annotations": {JOB_UID_ANNOTATION: job.uid}},
+        "spec": {"jobRef": {"name": job.name}},
     });
     if let Some(pin) = pin {
         for (key, value) in PIN_ANNOTATIONS.into_iter().zip([&pin.name, &pin.revision, &pin.image]) {
             snapshot["metadata"]["annotations"][key] = json!(value);
+        }
+        if pin.is_replaced {
+            snapshot["metadata"]["annotations"][REPLACED_ANNOTATION] = json!("true");
         }
     }
     ensure(context, &job.namespace, snapshot).await.map(drop)
@@ -114,7 +134,8 @@ fn mark_of(job: &Job) -> String {
 
 async fn resolve(context: &Context, job: &Job) -> Result<Option<RestoreFacts>, kube::Error> {
     let Some((namespace, name)) = named(job) else {
-        return Ok(job.spec.restore_from.as_ref().and_then(|from| from.uri.clone()).map(|uri| RestoreFacts::Ready { uri }));
+        let uri = job.spec.restore_from.as_ref().and_then(|from| from.uri.as_ref().or(from.newest_in.as_ref()));
+        return Ok(uri.map(|uri| RestoreFacts::Ready { uri: uri.clone() }));
     };
     let snapshot = match object::api(context, namespace).get_opt(name).await {
         Ok(Some(snapshot)) => snapshot,

@@ -8,8 +8,10 @@
 //! The operator never reads or writes a snapshot's files.
 
 mod decide;
+mod health;
 mod helpers;
 mod jobs;
+mod location;
 mod object;
 mod pass;
 mod render;

@@ -1,10 +1,12 @@
 //! What a StreamingSnapshot's metadata says, and the names that derive from it.
 
+use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use tiderace_crds::v1alpha1::{SnapshotPhase, StreamingSnapshot};
 
 use crate::controller::context::Context;
+use crate::controller::decide::Job;
 use crate::controller::render::names::{self, API_VERSION, JOB_LABEL};
 
 pub(super) const KIND: &str = "StreamingSnapshot";
@@ -12,6 +14,10 @@ pub(super) const KIND: &str = "StreamingSnapshot";
 pub(super) const TRIGGER_LABEL: &str = "tiderace.dev/trigger";
 /// Annotations with the fields of a [`Pin`].
 pub(super) const PIN_ANNOTATIONS: [&str; 3] = ["tiderace.dev/pin", "tiderace.dev/pin-revision", "tiderace.dev/pin-image"];
+/// Present if [`Pin::is_replaced`].
+pub(super) const REPLACED_ANNOTATION: &str = "tiderace.dev/replaced-state";
+/// The UID of the job that the operator has created the snapshot for.
+pub(super) const JOB_UID_ANNOTATION: &str = "tiderace.dev/job-uid";
 /// Followed by a job's UID, this annotation has the `namespace/name` of a job that is restoring the snapshot.
 pub(super) const RESTORER_PREFIX: &str = "restore.tiderace.dev/";
 
@@ -45,6 +51,8 @@ pub(crate) struct Pin {
     pub revision: String,
     /// The image that wrote it.
     pub image: String,
+    /// Whether the start has dropped that state or restored another, so that no later snapshot has it.
+    pub is_replaced: bool,
 }
 
 /// `None` for a snapshot that a user asked for.
@@ -55,7 +63,22 @@ pub(crate) fn trigger_of(snapshot: &StreamingSnapshot) -> Option<Trigger> {
 
 pub(super) fn pin_of(snapshot: &StreamingSnapshot) -> Option<Pin> {
     let [name, revision, image] = PIN_ANNOTATIONS.map(|key| snapshot.annotations().get(key).cloned());
-    Some(Pin { name: name?, revision: revision?, image: image? })
+    Some(Pin {
+        name: name?,
+        revision: revision?,
+        image: image?,
+        is_replaced: snapshot.annotations().contains_key(REPLACED_ANNOTATION),
+    })
+}
+
+/// Whether the snapshot is of the job with this UID, or may yet be. A job of the same name that was created later is another job.
+pub(super) fn is_of(snapshot: &StreamingSnapshot, job_uid: &str) -> bool {
+    let source = snapshot.status.as_ref().and_then(|status| status.source.as_ref());
+    source.map(|source| &source.job_uid).or(snapshot.annotations().get(JOB_UID_ANNOTATION)).is_none_or(|uid| uid == job_uid)
+}
+
+pub(super) fn created_at(snapshot: &StreamingSnapshot) -> Timestamp {
+    snapshot.creation_timestamp().map(|time| time.0).unwrap_or_default()
 }
 
 pub(crate) fn phase_of(snapshot: &StreamingSnapshot) -> SnapshotPhase {
@@ -88,11 +111,12 @@ pub(super) fn api(context: &Context, namespace: &str) -> Api<StreamingSnapshot> 
     Api::namespaced(context.client.clone(), namespace)
 }
 
-/// The snapshots of jobs with this name, except those that a newer version wrote and this one cannot parse.
-pub(super) async fn list(context: &Context, namespace: &str, job: &str) -> Result<Vec<StreamingSnapshot>, kube::Error> {
-    let selector = ListParams::default().labels(&format!("{JOB_LABEL}={job}"));
-    let found = context.api(API_VERSION, KIND, namespace).list(&selector).await?;
-    Ok(found.items.into_iter().filter_map(|object: DynamicObject| object.try_parse().ok()).collect())
+/// The snapshots of a job, except those that a newer version wrote and this one cannot parse.
+pub(super) async fn list(context: &Context, job: &Job) -> Result<Vec<StreamingSnapshot>, kube::Error> {
+    let selector = ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name));
+    let found = context.api(API_VERSION, KIND, &job.namespace).list(&selector).await?;
+    let parsed = found.items.into_iter().filter_map(|object: DynamicObject| object.try_parse::<StreamingSnapshot>().ok());
+    Ok(parsed.filter(|snapshot| is_of(snapshot, &job.uid)).collect())
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use tiderace_crds::v1alpha1::{Manifest, Phase, SnapshotPhase, StreamingJobStatus
 use super::decide::{Answer, Facts, Helper, JobFacts, Step, decide};
 use super::helpers::{self, ensure, ensure_leading};
 use super::jobs::{read_job, restorer};
-use super::object::{self, KIND, has_ended, message_of, phase_of, pin_name_of, pin_of};
-use super::render;
+use super::object::{self, KIND, has_ended, is_of, message_of, phase_of, pin_name_of, pin_of};
+use super::{location, render};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at};
@@ -28,7 +28,7 @@ use crate::workers::certificates::{self, HelperRole};
 use crate::workers::client::{CallError, SnapshotCall, Target};
 
 /// More steps than any pass needs. A status that the API server doesn't store as written would otherwise be written for ever.
-const STEPS_MAX: usize = 16;
+const STEPS_MAX: usize = 20;
 /// The requeue delay after that many steps.
 const STUCK_WAIT: Duration = Duration::from_secs(30);
 /// The longest label value.
@@ -65,6 +65,7 @@ async fn run(context: &Context, namespace: &str, name: &str) -> Result<Option<Du
             Step::Wait(wait) => return Ok(wait),
             Step::LetGo { kept } => return pass.let_go(kept).await.map(|()| None),
             Step::Hold => pass.hold().await?,
+            Step::Annotate(text) => pass.patch_metadata(json!({"annotations": {(location::ANNOTATION): text}})).await?,
             Step::Begin(status) => {
                 pass.keep_manifest(&status).await?;
                 pass.record(&status).await?;
@@ -109,7 +110,7 @@ impl Pass<'_> {
         }
         let job =
             read_job(self.context, self.namespace, &self.snapshot.spec.job_ref.name).await.or_else(at("reading the job"))?;
-        let Some((job, job_status)) = job.filter(|(job, _)| status.source.as_ref().is_none_or(|s| s.job_uid == job.uid)) else {
+        let Some((job, job_status)) = job.filter(|(job, _)| is_of(&self.snapshot, &job.uid)) else {
             return Ok(());
         };
         let worker = self.find_worker(&job, &job_status).await?;
@@ -176,7 +177,7 @@ impl Pass<'_> {
         metadata["resourceVersion"] = json!(self.snapshot.resource_version());
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let (api, patch) = (object::api(self.context, self.namespace), Patch::Merge(json!({"metadata": metadata})));
-        self.snapshot = api.patch(&self.snapshot.name_any(), &params, &patch).await.or_else(at("setting the finalizer"))?;
+        self.snapshot = api.patch(&self.snapshot.name_any(), &params, &patch).await.or_else(at("writing the metadata"))?;
         Ok(())
     }
 
@@ -242,6 +243,7 @@ impl Pass<'_> {
         let mut request = SnapshotRequest::new(pin_name_of(&self.snapshot), self.worker.as_ref().map_or(0, |(_, epoch)| *epoch));
         request.pin = pin_of(&self.snapshot).map(|pin| pin.name);
         request.uri = self.snapshot.status.as_ref().and_then(|status| status.uri.clone());
+        request.owner = Some(format!("{}/{}", self.namespace, self.snapshot.spec.job_ref.name));
         self.call(SnapshotCall::Take(&request)).await
     }
 

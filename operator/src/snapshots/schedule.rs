@@ -16,7 +16,7 @@ use tiderace_crds::v1alpha1::{Phase, SnapshotPhase, StreamingSnapshot};
 
 use super::helpers::ensure_leading;
 use super::jobs::{create, restorer};
-use super::object::{self, Trigger, has_ended, phase_of, trigger_of};
+use super::object::{self, Trigger, created_at, has_ended, phase_of, pin_of, trigger_of};
 use crate::controller::context::Context;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::reconcile::{ReconcileError, job_of};
@@ -58,8 +58,9 @@ pub(crate) fn check_schedule(text: &str) -> Result<(), String> {
     schedule.around(Timestamp::UNIX_EPOCH).1.map(drop).ok_or_else(|| invalid("it matches no date"))
 }
 
-fn created_at(snapshot: &StreamingSnapshot) -> Timestamp {
-    snapshot.creation_timestamp().map(|time| time.0).unwrap_or_default()
+/// The last time at or before `now` at which a snapshot was due.
+pub(super) fn last_due(schedule: &str, now: Timestamp) -> Option<Timestamp> {
+    Schedule::parse(schedule).ok()?.around(now).0
 }
 
 /// Whether the snapshot that was due at `due` is still to be taken. Of several missed ones, only the last is.
@@ -68,14 +69,18 @@ fn is_owed(due: Timestamp, job_created_at: Timestamp, snapshots: &[StreamingSnap
     due >= job_created_at && scheduled.all(|snapshot| has_ended(snapshot) && created_at(snapshot) < due)
 }
 
-/// The snapshots that retention deletes. Those that users took, and those of deleted jobs, are never among them.
+/// Those of a job's snapshots that retention deletes; never one that a user took. Snapshots of state that a change has replaced are
+/// counted apart, so that rescales don't push out the only copy.
 fn expired(snapshots: &[StreamingSnapshot], keep: u32, max_age_seconds: Option<u32>, now: Timestamp) -> Vec<&StreamingSnapshot> {
     let is_old = |snapshot| max_age_seconds.is_some_and(|max| now.duration_since(created_at(snapshot)).as_secs() > max.into());
     let mut expired = Vec::new();
-    for trigger in [Trigger::Schedule, Trigger::Upgrade] {
+    for (trigger, is_replaced) in [(Trigger::Schedule, false), (Trigger::Upgrade, false), (Trigger::Upgrade, true)] {
         for (phase, kept) in [(SnapshotPhase::Complete, keep as usize), (SnapshotPhase::Failed, FAILED_KEPT)] {
             let is_alike = |s: &&StreamingSnapshot| {
-                trigger_of(s) == Some(trigger) && phase_of(s) == phase && s.metadata.deletion_timestamp.is_none()
+                trigger_of(s) == Some(trigger)
+                    && pin_of(s).is_some_and(|pin| pin.is_replaced) == is_replaced
+                    && phase_of(s) == phase
+                    && s.metadata.deletion_timestamp.is_none()
             };
             let mut alike: Vec<_> = snapshots.iter().filter(is_alike).collect();
             alike.sort_by_key(|snapshot| std::cmp::Reverse((created_at(snapshot), snapshot.name_any())));
@@ -101,7 +106,7 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
     let Some(object) = found.filter(|object| object.metadata.deletion_timestamp.is_none()) else { return Ok(None) };
     let Ok((job, status)) = job_of(&object) else { return Ok(None) };
     let (settings, now) = (job.spec.snapshots.clone().unwrap_or_default(), context.now());
-    let snapshots = object::list(context, namespace, name).await.or_else(at("listing the job's snapshots"))?;
+    let snapshots = object::list(context, &job).await.or_else(at("listing the job's snapshots"))?;
     let mut waits = Vec::from_iter(settings.max_age_seconds.map(|seconds| Duration::from_secs(seconds.into()) / 10 + RETRY));
     // The job's own controller reports an invalid schedule.
     if let Some(schedule) = settings.schedule.as_deref().and_then(|text| Schedule::parse(text).ok()) {

@@ -13,6 +13,10 @@ use tiderace_crds::admin::v1::{
 const MISMATCH: &str = "TR-4002: the checkpoint does not fit the job";
 /// The termination message of a worker that lacks a part of its checkpoint.
 const LOST: &str = "TR-5003: the volume has no checkpoint";
+/// Stands for the wait of a worker whose order has no snapshot.
+const NO_SNAPSHOT: &str = "TR-4011: there is no snapshot";
+/// The termination message of a worker that finds the checkpoints of [`OrderedState::stranger`].
+const IN_USE: &str = "TR-4013: the bucket has the checkpoints of another job";
 /// The key of the checkpoint in the bucket.
 const BUCKET: &str = "bucket";
 
@@ -23,6 +27,7 @@ pub struct Checkpoint {
     version: u64,
     workers: usize,
     from: StartedFrom,
+    restores: Vec<String>,
 }
 
 /// The state that the workers of an epoch have loaded.
@@ -30,6 +35,8 @@ pub struct Checkpoint {
 pub struct Start {
     pub lineage: u32,
     pub from: StartedFrom,
+    /// The IDs of the restores that led to it.
+    restores: Vec<String>,
 }
 
 #[derive(Default)]
@@ -42,6 +49,8 @@ pub struct OrderedState {
     pub holds_checkpoints: bool,
     /// What workers that drop state advise instead of their pin.
     pub advice: Option<String>,
+    /// Another job that owns the bucket.
+    pub stranger: Option<String>,
     /// By the uid of a claim.
     pub stored: BTreeMap<String, Checkpoint>,
     pins: BTreeMap<String, Checkpoint>,
@@ -100,7 +109,16 @@ impl OrderedState {
             self.is_shared || volumes.iter().filter(has_part).count() == newest.workers
         };
         let is_done = self.is_done(order, volumes);
-        let restore = order.restore.as_ref().filter(|_| !is_done);
+        let mut restores = newest.as_ref().map(|newest| newest.restores.clone()).unwrap_or_default();
+        let restore = order.restore.as_ref().filter(|restore| !is_done && !restores.contains(&restore.id));
+        restores.extend(restore.map(|restore| restore.id.clone()));
+        if restore.is_some_and(|restore| restore.uri.is_empty()) {
+            return Err(NO_SNAPSHOT);
+        }
+        if self.stranger.is_some() && self.stranger != order.take_over_from {
+            return Err(IN_USE);
+        }
+        self.stranger = None;
         if restore.is_none() && newest.as_ref().map_or(order.expects_state, |newest| !is_whole(newest)) {
             return Err(LOST);
         }
@@ -113,7 +131,7 @@ impl OrderedState {
         let lineage = match (&newest, restore) {
             (Some(newest), _) if is_done => {
                 (from.pin, from.dropped, from.is_committed) = (newest.from.pin.clone(), newest.from.dropped.clone(), true);
-                return Ok(Start { lineage: newest.lineage, from });
+                return Ok(Start { lineage: newest.lineage, from, restores });
             }
             (_, Some(restore)) => {
                 (from.source, from.uri) = (StartSource::Savepoint, Some(restore.uri.clone()));
@@ -134,16 +152,22 @@ impl OrderedState {
             from.pin = order.pin.clone().or_else(|| (newest.lineage != lineage).then(|| format!("before-{}", order.id)));
             self.pins.extend(from.pin.clone().map(|pin| (pin, newest)));
         }
-        Ok(Start { lineage, from })
+        Ok(Start { lineage, from, restores })
     }
 
     /// Writes a checkpoint to the volumes of the workers.
     pub fn commit(&mut self, start: &Start, statements: &str, volumes: &[String]) {
         self.versions += 1;
         self.restores.extend(start.from.uri.clone().filter(|_| !start.from.is_committed));
-        let (lineage, from) = (start.lineage, start.from.clone());
-        let checkpoint =
-            Checkpoint { lineage, statements: statements.to_owned(), version: self.versions, workers: volumes.len(), from };
+        let Start { lineage, from, restores } = start.clone();
+        let checkpoint = Checkpoint {
+            lineage,
+            statements: statements.to_owned(),
+            version: self.versions,
+            workers: volumes.len(),
+            from,
+            restores,
+        };
         for key in self.keys(volumes) {
             self.stored.insert(key, checkpoint.clone());
         }
@@ -152,7 +176,7 @@ impl OrderedState {
     /// Leaves a checkpoint on a volume as a worker of version 0.1 does.
     pub fn leave(&mut self, volume: &str, statements: &str) {
         self.lineages += 1;
-        let start = Start { lineage: self.lineages, from: StartedFrom::default() };
+        let start = Start { lineage: self.lineages, from: StartedFrom::default(), restores: Vec::new() };
         self.commit(&start, statements, &[volume.to_owned()]);
     }
 }

@@ -104,7 +104,7 @@ async fn take_and_delete(world: &mut World, spec: Value) {
 /// Starts a job from a snapshot, but without room for its worker.
 async fn begin_restore(world: &mut World, snapshot: &str) {
     let mut spec = spec();
-    spec["restoreFrom"] = json!({"snapshot": snapshot});
+    spec["restoreFrom"] = json!({"snapshot": snapshot, "mode": "Rewind"});
     world.change(spec);
     until(world, "the job has its order", |server| status(server, JOBS, "orders")["state"]["order"]["restore"].is_object()).await;
     world.server.state().workers.no_room = true;
@@ -289,10 +289,80 @@ async fn an_operator_may_die_at_any_write_of_a_schedule() {
 }
 
 #[tokio::test]
-async fn a_snapshot_stays_while_a_job_restores_it() {
+async fn retention_leaves_the_snapshots_of_a_deleted_job_of_the_same_name() {
     let mut world = running().await;
     four_hours(&mut world).await;
     delete(&mut world, JOBS, "orders").await;
+    world.change(spec());
+    world.change(json!({"snapshots": {"schedule": "30 * * * *", "uri": "s3://b", "keep": 1}}));
+    until_running(&mut world).await;
+    for name in ["orders-20261121-1630", "orders-20261121-1730"] {
+        world.advance(3600);
+        until_ended(&mut world, name, "Saved").await;
+    }
+    until(&mut world, "its own expires", |server| server.get(SNAPSHOTS, "orders-20261121-1630").is_none()).await;
+    assert_eq!(world.server.names(SNAPSHOTS), ["orders-20261121-1330", "orders-20261121-1530", "orders-20261121-1730"]);
+}
+
+#[tokio::test]
+async fn the_job_reports_snapshots_that_fail_or_are_overdue() {
+    let failing = |server: &ApiServer| condition(&server.get(JOBS, "orders").unwrap(), "SnapshotFailing");
+    let mut world = running().await;
+    world.server.state().snapshots.is_read_only = true;
+    world.change(json!({"snapshots": {"schedule": "30 * * * *", "uri": "s3://b"}}));
+    world.advance(3600);
+    until(&mut world, "a condition", |server| failing(server)["reason"] == "SnapshotFailed").await;
+    assert!(failing(&world.server)["message"].as_str().unwrap().contains("orders-20261121-1230 failed: TR-4004"));
+    assert!(world.context.metrics.text().unwrap().contains("type=\"SnapshotFailing\"} 1"));
+
+    world.server.state().snapshots.is_read_only = false;
+    world.advance(3600);
+    until(&mut world, "it is cleared", |server| failing(server).is_null()).await;
+    let metrics = world.context.metrics.text().unwrap();
+    assert!(metrics.contains("job_last_snapshot_timestamp_seconds{") && !metrics.contains("SnapshotFailing"), "{metrics}");
+
+    // Only the job's own controller runs.
+    world.advance(7200);
+    world.until("it is overdue", |server| failing(server)["reason"] == "SnapshotOverdue").await;
+}
+
+#[tokio::test]
+async fn an_object_that_is_recreated_without_its_status_names_the_same_files_and_never_deletes_them() {
+    let mut world = running().await;
+    let backup = |world: &World, name: &str| {
+        let mut object = world.server.get(SNAPSHOTS, name).unwrap();
+        object["metadata"] = json!({"name": name, "annotations": object["metadata"]["annotations"]});
+        object.as_object_mut().unwrap().remove("status");
+        object
+    };
+    request(&world, "nightly", json!({"uri": "s3://b"}));
+    let saved = until_ended(&mut world, "nightly", "Saved").await;
+    world.server.state().snapshots.is_stalled = true;
+    request(&world, "halfway", json!({"uri": "s3://b"}));
+    until(&mut world, "it is being taken", |server| status(server, SNAPSHOTS, "halfway")["phase"] == "Taking").await;
+    world.server.state().snapshots.is_stalled = false;
+    let mut renamed = backup(&world, "nightly");
+    renamed["metadata"]["name"] = json!("another");
+    for name in ["nightly", "halfway"] {
+        let object = backup(&world, name);
+        world.server.state().remove(&(SNAPSHOTS.to_owned(), "shop".to_owned(), name.to_owned()));
+        world.server.apply(SNAPSHOTS, object);
+    }
+    world.server.apply(SNAPSHOTS, renamed);
+
+    let recreated = until_ended(&mut world, "nightly", "Recreated").await;
+    assert!(["phase", "uri", "source", "completedAt"].iter().all(|field| recreated[field] == saved[field]), "{recreated}");
+    assert_eq!(until_ended(&mut world, "halfway", "Recreated").await["phase"], "Failed");
+    assert_ne!(until_ended(&mut world, "another", "Saved").await["uri"], saved["uri"]);
+    delete(&mut world, SNAPSHOTS, "nightly").await;
+    assert!(world.server.state().snapshots.bucket.contains_key(saved["uri"].as_str().unwrap()));
+    assert!(has_event(&world, "DataKept", "recreated"));
+}
+
+#[tokio::test]
+async fn a_snapshot_stays_while_a_job_restores_it() {
+    let mut world = running().await;
+    four_hours(&mut world).await;
     let older = "orders-20261121-1330";
     begin_restore(&mut world, older).await;
     world.change(json!({"snapshots": {"keep": 1}}));

@@ -548,6 +548,83 @@ async fn a_restore_waits_for_its_snapshot_while_the_job_runs() {
     assert_eq!(world.server.state().epochs, [1]);
 }
 
+fn request_snapshot(world: &World, name: &str) {
+    let spec = json!({"jobRef": {"name": "orders"}, "uri": "s3://b"});
+    let snapshot =
+        json!({"apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingSnapshot", "metadata": {"name": name}, "spec": spec});
+    world.server.apply(SNAPSHOTS, snapshot);
+}
+
+#[tokio::test]
+async fn a_recreated_job_waits_for_a_snapshot_only_if_its_volume_has_not_restored_it() {
+    let manifest = |nonce: &str| {
+        let from = json!({"snapshot": "good", "mode": "Rewind", "nonce": nonce});
+        json!({"sql": {"inline": FIRST}, "storage": {"size": "1Gi", "retention": "Retain"}, "restoreFrom": from})
+    };
+    let restores = |world: &World| world.server.state().workers.ordered.restores.len();
+    let mut world = running(json!({})).await;
+    request_snapshot(&world, "good");
+    with_snapshots(&mut world, "it is complete", |server| is_complete(server, "good")).await;
+    apply(&mut world, manifest("1")).await;
+    apply(&mut world, json!({"resources": {"cpu": 2}})).await;
+    assert_eq!(status(&world)["state"]["order"]["appliedRestores"][1], status(&world)["state"]["restored"][0]);
+    let key = (SNAPSHOTS.to_owned(), "shop".to_owned(), "good".to_owned());
+    let snapshot = world.server.get(SNAPSHOTS, "good").unwrap();
+    world.server.state().remove(&key);
+
+    world.server.delete(JOBS, "orders");
+    world.until_gone().await;
+    apply(&mut world, manifest("1")).await;
+    assert_eq!(restores(&world), 1);
+
+    world.server.delete(JOBS, "orders");
+    world.until_gone().await;
+    world.change(manifest("2"));
+    world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "SnapshotNotReady").await;
+    world.passes(5).await;
+    assert_eq!((restores(&world), &condition(&job(&world.server), "Running")["status"]), (1, &json!("False")));
+    world.server.state().put(&key, snapshot, false);
+    apply(&mut world, json!({})).await;
+    assert_eq!(restores(&world), 2);
+}
+
+#[tokio::test]
+async fn consent_to_stale_rows_reaches_the_workers_and_restores_nothing_again() {
+    let mut world = new_world();
+    world.server.state().workers.ordered.stranger = Some("old/orders".to_owned());
+    let from = |consent: bool| json!({"restoreFrom": {"newestIn": "s3://b/shop", "mode": "Rewind", "allowStaleRows": consent}});
+    world.change(json!({"sql": {"inline": FIRST}, "storage": {"size": "1Gi"}}));
+    world.change(from(false));
+    assert!(until_stalled(&mut world, "StartRefused").await.contains("TR-4013"));
+    world.change(from(true));
+    world.until("a new order", |server| job(server)["status"]["state"]["order"]["restore"]["allowStaleRows"] == true).await;
+    apply(&mut world, json!({"upgrade": {"takeOverFrom": "old/orders"}})).await;
+    let order = order_of(&world.server.get("pods", "orders-0").unwrap()).unwrap();
+    assert_eq!((order.owner.as_deref(), order.restore.unwrap().newest_of.as_deref()), (Some("shop/orders"), Some("orders")));
+
+    let epoch = status(&world)["epoch"].clone();
+    apply(&mut world, from(false)).await;
+    assert_eq!(status(&world)["epoch"], epoch);
+    assert_eq!(world.server.state().workers.ordered.restores, ["s3://b/shop"]);
+}
+
+#[tokio::test]
+async fn rescales_do_not_expire_the_snapshot_of_dropped_state() {
+    let mut world = running(json!({"upgrade": {"mode": "Savepoint"}, "snapshots": {"keep": 1, "uri": "s3://b"}})).await;
+    let message = held(&mut world, sql(OTHER), "StateWouldBeDropped").await;
+    let consent = json!({"upgrade": {"mode": "Savepoint", "allowDroppedState": message.rsplit(' ').next()}});
+    let mut names = Vec::new();
+    for change in [consent, json!({"replicas": 2}), json!({"replicas": 1})] {
+        apply(&mut world, change).await;
+        let name = status(&world)["state"]["order"]["snapshot"].as_str().unwrap().to_owned();
+        with_snapshots(&mut world, "it is complete", |server| is_complete(server, &name)).await;
+        names.push(name);
+        world.advance(10);
+    }
+    with_snapshots(&mut world, "one has expired", |server| server.get(SNAPSHOTS, &names[1]).is_none()).await;
+    assert!(is_complete(&world.server, &names[0]) && is_complete(&world.server, &names[2]));
+}
+
 #[tokio::test]
 async fn a_deletion_without_its_final_snapshot_keeps_the_volumes() {
     let mut world = running(json!({"snapshots": {"onDeletion": true}})).await;

@@ -137,6 +137,9 @@ pub(crate) enum InspectSubject {
     /// Show the size of each operator's state in a checkpoint or savepoint, or its rows
     #[command(after_help = inspect::state::HELP)]
     State(inspect::state::StateArgs),
+
+    /// List the savepoints and snapshots in a folder of an S3 bucket, the newest first
+    Savepoints(inspect::savepoints::SavepointsArgs),
 }
 
 /// `tiderace top`.

@@ -83,6 +83,7 @@ impl Console {
             },
             Command::Inspect(arguments) => match (arguments.subject, arguments.files) {
                 (Some(InspectSubject::State(state)), _) => inspect::state::run(self, &state),
+                (Some(InspectSubject::Savepoints(folder)), _) => inspect::savepoints::run(self, &folder),
                 (None, Some(files)) => inspect::inspect(self, &files),
                 (None, None) => Exit::Usage,
             },

@@ -1,6 +1,7 @@
 //! `tiderace inspect`: describes log and checkpoint files, as text or JSON, without changing them.
 
 mod device_probe;
+pub(crate) mod savepoints;
 pub(crate) mod state;
 mod stored_rows;
 

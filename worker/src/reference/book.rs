@@ -75,6 +75,7 @@ const SUMMARY: &str = "\
   - [Your own cluster](guide/clusters.md)
   - [Upgrades, rollbacks and rescaling](guide/upgrades.md)
   - [Snapshots](guide/snapshots.md)
+  - [Disaster recovery](guide/recovery.md)
   - [kubectl tiderace](guide/kubectl.md)
   - [StreamingJob reference](reference/streamingjob.md)
 - [Production checklist](guide/production.md)

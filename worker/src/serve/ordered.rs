@@ -165,7 +165,10 @@ fn starting<'a>(
             Place::Folders(_) => None,
             Place::Bucket { mirror, .. } => Some(mirror),
         },
+        shared_directory: (is_remote(directory) || !checkpoints::is_private(directory)).then(|| directory.display().to_string()),
+        checkpoint_interval: first.settings.checkpoint_interval,
         rank_min: 0,
+        restores: Vec::new(),
     }
 }
 

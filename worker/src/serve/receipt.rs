@@ -9,7 +9,11 @@ use tiderace_crds::admin::v1::StartedFrom;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{Edition, PlanVersion, Planner};
 
+use super::take_over::Owner;
+
 const FIELD: &str = "start";
+/// How many IDs of earlier restores are remembered.
+const RESTORES_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -18,6 +22,10 @@ pub(super) struct Receipt {
     pub started: StartedFrom,
     /// The ID of the restore that the order asked for.
     pub restore: Option<String>,
+    /// The IDs of the other restores that were applied to the directory, the oldest first.
+    pub earlier_restores: Vec<String>,
+    /// Absent if the order named none.
+    pub owner: Option<Owner>,
     /// The hash of the job's identity.
     pub identity: String,
     pub is_first_edition: bool,
@@ -33,6 +41,20 @@ impl Receipt {
     pub fn of(record: &str) -> Result<Option<Self>, Diagnostic> {
         let mut record: Value = serde_json::from_str(record).map_err(damaged)?;
         record.get_mut(FIELD).map(|field| serde_json::from_value(field.take()).map_err(damaged)).transpose()
+    }
+
+    /// The IDs of all restores that were applied to the directory.
+    pub fn restores(&self) -> Vec<String> {
+        self.earlier_restores.iter().chain(&self.restore).cloned().collect()
+    }
+
+    /// Remembers restores, and forgets the oldest.
+    pub fn add_restores<'a>(&mut self, ids: impl Iterator<Item = &'a String>) {
+        for id in ids {
+            self.earlier_restores.retain(|known| known != id);
+            self.earlier_restores.push(id.clone());
+        }
+        self.earlier_restores.drain(..self.earlier_restores.len().saturating_sub(RESTORES_MAX));
     }
 
     /// The record with this receipt.

@@ -7,6 +7,8 @@
 //! | `KeepOrEmpty` | the newest checkpoint; an earlier one of this very job; an empty start |
 //! | `Stateless` | a checkpoint of this very job and shape; an empty start |
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tiderace_crds::admin::v1::{self, CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StartSource, StartedFrom, StatePolicy};
 use tiderace_engine::connect::Secrets;
@@ -18,6 +20,7 @@ use tiderace_engine::runtime::savepoint::{RestoreMode, Savepoint};
 
 use super::folders::{self, hash_of};
 use super::host::Host;
+use super::newest_snapshot;
 use super::receipt::Receipt;
 use crate::job::planning;
 use crate::job::state_diff::{self, ALL_OPERATORS, OPERATORS_MAX};
@@ -70,8 +73,13 @@ pub(super) struct Starting<'a> {
     pub has_slot: bool,
     /// The mirror of the job's bucket, if it has one.
     pub mirror: Option<&'a WorkingDirectory>,
+    /// The checkpoint directory, if other jobs could write to it too.
+    pub shared_directory: Option<String>,
+    pub checkpoint_interval: Duration,
     /// For the [`Receipt`]; known once the folders have been listed.
     pub rank_min: i64,
+    /// The restores that the newest checkpoint records. They count whichever state the start chooses.
+    pub restores: Vec<String>,
 }
 
 /// The newest checkpoint of a folder.
@@ -126,6 +134,10 @@ impl Found {
         started
     }
 
+    fn restores(&self) -> Vec<String> {
+        self.receipt.as_ref().map(Receipt::restores).unwrap_or_default()
+    }
+
     fn format(&self) -> u32 {
         let has_workers = self.stored.checkpoint().parts.iter().any(|part| part.sinks.is_some());
         if has_workers { CHECKPOINT_FORMAT } else { RELEASED_FORMAT }
@@ -161,7 +173,7 @@ impl Starting<'_> {
 
     /// Prepares another start of a job's only worker, after its order is done.
     pub fn restart(&self, found: &Found) -> Result<Outcome, Diagnostics> {
-        let ranked = Self { rank_min: folders::rank(&found.stored), ..self.clone() };
+        let ranked = Self { rank_min: folders::rank(&found.stored), restores: found.restores(), ..self.clone() };
         Ok(Outcome { format: Some(found.format()), ..ranked.resume(found, None, StartSource::Checkpoint, None)? })
     }
 
@@ -173,23 +185,29 @@ impl Starting<'_> {
         };
         let (ranks, folders): (Vec<i64>, Vec<String>) = ranked.into_iter().unzip();
         let rank_min = ranks.first().map_or(0, |newest| newest.saturating_add(1));
-        Self { rank_min, ..self.clone() }.choose(lead, &folders)
+        let newest = folders.first().map(|folder| self.open(lead, folder)).transpose()?.flatten();
+        let found = newest.as_ref().map(|(found, _)| found);
+        found.map_or(Ok(()), |found| self.check_owner(lead, found))?;
+        let starting = Self { rank_min, restores: found.map(Found::restores).unwrap_or_default(), ..self.clone() };
+        let outcome = starting.choose(lead, newest.as_ref(), folders.get(1..).unwrap_or_default())?;
+        Ok(Outcome { format: found.map(Found::format), ..outcome })
     }
 
-    /// `folders` has the newest first.
-    fn choose(&self, lead: &Lead<'_>, folders: &[String]) -> Result<Outcome, Diagnostics> {
-        let newest = folders.first().map(|folder| self.open(lead, folder)).transpose()?.flatten();
-        let format = newest.as_ref().map(|(found, _)| found.format());
-        let is_applied = |restore: &&RestoreOrder| {
-            let receipt = newest.as_ref().and_then(|(found, _)| found.receipt.as_ref());
-            receipt.is_some_and(|done| done.started.order_id == self.order.id || done.restore.as_ref() == Some(&restore.id))
+    /// `earlier` has the other folders, the newest first.
+    fn choose(
+        &self,
+        lead: &Lead<'_>,
+        newest: Option<&(Found, Gathered<'_>)>,
+        earlier: &[String],
+    ) -> Result<Outcome, Diagnostics> {
+        let is_applied = |restore: &RestoreOrder| {
+            newest.is_some_and(|(found, _)| found.is_of(self.order)) || restore.ids().any(|id| self.restores.contains(id))
         };
-        let outcome = match (self.order.restore.as_ref().filter(|restore| !is_applied(restore)), &newest) {
-            (Some(restore), _) => self.restore(lead, restore, newest.as_ref())?,
-            (None, None) => self.start_first(lead)?,
-            (None, Some((found, gathered))) => self.follow_policy(lead, found, gathered, &folders[1..])?,
-        };
-        Ok(Outcome { format, ..outcome })
+        match (self.order.restore.as_ref().filter(|restore| !is_applied(restore)), newest) {
+            (Some(restore), _) => self.restore(lead, restore, newest),
+            (None, None) => self.start_first(lead),
+            (None, Some((found, gathered))) => self.follow_policy(lead, found, gathered, earlier),
+        }
     }
 
     fn gather<'a>(&self, lead: &'a Lead<'_>, folder: &str) -> Result<Gathered<'a>, Diagnostic> {
@@ -376,8 +394,17 @@ impl Starting<'_> {
         order: &RestoreOrder,
         own: Option<&(Found, Gathered<'_>)>,
     ) -> Result<Outcome, Diagnostics> {
-        let savepoint = Savepoint::open(&lead.savepoint(&order.uri)?, &|text| self.progress(text))?;
-        let (stored, uri) = (savepoint.checkpoint(), &order.uri);
+        let uri = &match &order.newest_of {
+            Some(job) => {
+                self.progress(&format!("searching {}", order.uri));
+                newest_snapshot::find(&order.uri, job)?
+            }
+            // The operator replaces this order once the snapshot is there.
+            None if order.uri.is_empty() => lead.wait_for("the snapshot in spec.restoreFrom", || Ok(None::<String>))?,
+            None => order.uri.clone(),
+        };
+        let savepoint = Savepoint::open(&lead.savepoint(uri)?, &|text| self.progress(text))?;
+        let stored = savepoint.checkpoint();
         let (mode, effect) = match order.mode {
             v1::RestoreMode::Continue => (RestoreMode::Continue, ""),
             v1::RestoreMode::Rewind => (RestoreMode::Rewind, "; output since then is written again"),
@@ -488,12 +515,15 @@ impl Starting<'_> {
         let mut receipt = Receipt {
             started: started.clone(),
             restore: self.order.restore.as_ref().map(|restore| restore.id.clone()),
+            earlier_restores: self.restores.clone(),
+            owner: self.owner(),
             identity: String::new(),
             is_first_edition: plan.edition() == Edition::First,
             plan_version: plan.version().number(),
             has_replaced_state,
             rank_min: self.rank_min,
         };
+        receipt.add_restores(self.order.restore.iter().flat_map(RestoreOrder::ids).chain(&self.order.applied_restores));
         // Every worker plans the job like this, now and after a restart.
         let planner = receipt.with_rules(&self.planner)?.inherit(&migration.record);
         let again = planner.plan(self.sql)?;
@@ -509,6 +539,8 @@ impl Starting<'_> {
             (None, None) => return Err(Diagnostic::internal("a start has no directory").into()),
         };
         target.new_job = is_new_job;
+        target.allows_stale_rows = started.source == StartSource::Savepoint
+            && self.order.restore.as_ref().is_some_and(|restore| restore.allow_stale_rows);
         let plan_again = || planner.plan(self.sql).map(|plan| plan.graph).map_err(planning::first_error);
         let (progress, fetch) = (|step: &str| self.progress(step), || gathered.map_or(Ok(()), Gathered::fetch_state));
         let mut request = Request::new(stored, &plan.graph, &migration, &plan_again);
@@ -526,7 +558,7 @@ impl Starting<'_> {
 }
 
 const RESTORE_HINT: &str = "to resume the job as it is, remove spec.restoreFrom; to replace its state and write the output since the \
-                            snapshot again, set spec.restoreFrom.mode to Rewind";
+                            snapshot again, set spec.restoreFrom.mode to Rewind, and allowStaleRows if a sink updates rows";
 
 const SLOT_RESET_ADVICE: &str = "The job reads its tables anew, so its targets keep the rows that were deleted at the source in the \
     meantime, and those that only the old job wrote. A replication slot cannot go back, so no pin or snapshot can undo that. Delete \

@@ -157,6 +157,11 @@ impl<'a> Lead<'a> {
         Gathered { transfer: self.transfer, volumes, is_bucket: self.is_bucket }
     }
 
+    /// Repeats `poll` until it has an answer, or the worker is asked to stop. The job's status says what it waits for.
+    pub fn wait_for<T>(&self, what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+        self.transfer.watched(|watcher| watcher.retry(what, || poll()?.ok_or_else(|| Fault::Wait(String::new()))))
+    }
+
     /// Downloads the savepoint at `s3://…`, `https://HOST:PORT` or `pin:NAME`, and returns its folder.
     pub fn savepoint(&self, uri: &str) -> Result<PathBuf> {
         let (transfer, folder) = (self.transfer, self.transfer.scratch.join(SAVEPOINT_FOLDER));

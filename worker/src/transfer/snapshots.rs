@@ -77,7 +77,7 @@ impl Transfer {
         }
         let mut all = lock(&self.snapshots.0);
         if let Some((known, _)) = all.get(&request.name) {
-            if known.request != request {
+            if (&known.request.pin, &known.request.uri) != (&request.pin, &request.uri) {
                 return Err(invalid(format!("snapshot '{}' was requested with another pin or uri", request.name)));
             }
             return Ok(known.reply());
@@ -194,7 +194,8 @@ impl Transfer {
             self.pin_next(name, &checkpoints, watcher)?;
         }
         let record = watcher.retry("the job to publish the output of the pinned checkpoint", || self.published_pin(name))?;
-        let outline = self.outline(name, &record, watcher)?;
+        let mut outline = self.outline(name, &record, watcher)?;
+        outline.owner.clone_from(&snapshot.request.owner);
         {
             let mut reply = lock(&snapshot.reply);
             (reply.checkpoint, reply.time_ms) = (Some(record.version), Some(record.time_us / 1000));

@@ -249,6 +249,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::CheckpointUnsupported, Elsewhere("engine/tests/it/recovery.rs", "Code::CheckpointUnsupported")),
     (Code::SavepointFailed, Cli(&["savepoint", "no-such-job", "sp"], "")),
     (Code::OutputRepeats, Elsewhere("worker/tests/it/savepoints.rs", "fn a_restore_that_would_repeat_output_needs_consent")),
+    (Code::CheckpointsInUse, Elsewhere("worker/tests/it/workers/orders/identity.rs", "TR-4013")),
     (Code::RunInterrupted, Elsewhere("worker/tests/it/workers/local.rs", "a_worker_that_keeps_dying_ends_the_job")),
     (Code::PeerMismatch, Elsewhere("worker/tests/it/workers/serve.rs", "a_worker_with_another_plan_is_refused")),
     (Code::BadFrame, Elsewhere("engine/tests/it/workers.rs", "Code::BadFrame")),

@@ -155,6 +155,7 @@ codes! {
     CheckpointTooLarge = 4010, User, "Checkpoint is too large";
     SavepointFailed = 4011, Retryable, "Cannot write or read the savepoint";
     OutputRepeats = 4012, User, "Restore would repeat output";
+    CheckpointsInUse = 4013, User, "Checkpoint directory belongs to another job";
     // --- several workers
     RunInterrupted = 5000, Retryable, "Run interrupted by another worker";
     PeerMismatch = 5001, User, "Worker belongs to another job, build or plan";

@@ -109,6 +109,12 @@ impl WriteHistory {
         Self { unknown: folder.filter(|_| self.checkpoint.is_some()), ..self }
     }
 
+    /// Accepts whatever the targets hold, as a job without a checkpoint does. The run's first checkpoint is later than those writes.
+    #[must_use]
+    pub fn allowing_stale_rows(self) -> Self {
+        Self { checkpoint: None, is_rewound: false, unknown: None, ..self }
+    }
+
     /// The name under which the target stores this run's stamps.
     #[must_use]
     pub fn job(&self) -> &str {
@@ -232,7 +238,7 @@ fn lineage(job: &str) -> &str {
 fn outdated(cause: &str) -> Diagnostic {
     Diagnostic::new(Code::SinkFenced, format!("{cause}; resuming could leave wrong rows for keys that have changed since")).hint(
         "resume from the job's newest checkpoint, with the revision that wrote it, or write to a new target; to accept such rows, set \
-         'sink.fencing' = 'false' until the job has taken a checkpoint",
+         'sink.fencing' = 'false' until the job has taken a checkpoint, or for a snapshot set spec.restoreFrom.allowStaleRows",
     )
 }
 

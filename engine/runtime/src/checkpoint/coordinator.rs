@@ -461,8 +461,14 @@ fn undo_logs(directory: &Directory, graph: &Graph, options: &JobOptions, version
     let worker = (directory.placement.worker, directory.placement.workers);
     let mut others = directory.revisions.as_ref().map(Revisions::jobs).transpose()?.unwrap_or_default();
     others.known.extend(directory.start().and_then(|start| start.replaced_job.clone()).map(|job| (job, None)));
-    let is_rewound = directory.start().is_some_and(|start| start.is_rewound);
-    let stamps =
-        Stamps::open(&folders, &directory.job, worker, directory.found.as_ref(), others.known, others.unknown, is_rewound)?;
+    let stamps = Stamps::open(
+        &folders,
+        &directory.job,
+        worker,
+        directory.found.as_ref(),
+        others.known,
+        others.unknown,
+        directory.start(),
+    )?;
     Ok(UndoLogs { folders, stamps, run: directory.run, version, cores: directory.placement.cores(), writers: writers.collect() })
 }

@@ -43,6 +43,9 @@ pub(crate) struct Start {
     /// The state is a savepoint's, and the job has a new ID.
     #[serde(default)]
     pub is_rewound: bool,
+    /// See [`Target::allows_stale_rows`](super::Target::allows_stale_rows).
+    #[serde(default)]
+    pub allows_stale_rows: bool,
     /// The ID of the job whose checkpoint that state replaces.
     #[serde(default)]
     pub replaced_job: Option<String>,

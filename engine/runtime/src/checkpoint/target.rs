@@ -73,6 +73,8 @@ pub struct Target {
     pub scratch: Scratch,
     /// The job gets a new ID, so that its sinks start afresh: it is rewound or forked.
     pub new_job: bool,
+    /// The sinks' targets may have updates from after the savepoint that the job is rewound to.
+    pub allows_stale_rows: bool,
 }
 
 impl Target {
@@ -80,7 +82,7 @@ impl Target {
     #[must_use]
     pub fn of_process(directory: &Path, shape: Shape, definition: &str, scratch: Scratch) -> Self {
         let (directory, definition) = (directory.to_owned(), definition.to_owned());
-        Self { volumes: vec![directory.clone()], directory, shape, definition, scratch, new_job: false }
+        Self { volumes: vec![directory.clone()], directory, shape, definition, scratch, new_job: false, allows_stale_rows: false }
     }
 
     /// A job with a process for each worker. The caller holds the lock of `directory`.

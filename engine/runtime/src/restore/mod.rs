@@ -110,6 +110,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         skips_downtime: migration.skips_downtime,
         is_imported,
         is_rewound: is_imported && target.new_job,
+        allows_stale_rows: target.allows_stale_rows,
         replaced_job: own.as_ref().filter(|_| is_imported).map(|own| own.job().to_owned()),
         ..Start::default()
     };

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, OperatorChange, PlanCheckReply, RestoreMode, StateOutcome, StatePolicy};
 use tiderace_crds::v1alpha1::{OrderStage, Plan, UpgradeMode};
 
-use super::order::{UNREPORTED_FORMAT, allows_dropping, has_checkpoint, state_owner, wants_restore};
+use super::order::{UNREPORTED_FORMAT, allows_dropping, awaits_snapshot, has_checkpoint, state_owner, wants_restore};
 use super::verdict::Verdict;
 use super::{Pass, Reason, find};
 use crate::snapshots::RestoreFacts;
@@ -15,6 +15,8 @@ const COPY_WAIT: SignedDuration = SignedDuration::from_secs(300);
 const CHANGES_SHOWN_MAX: usize = 5;
 /// The error code of a worker that would have to drop state.
 const MISMATCH_CODE: &str = "TR-4002";
+/// The error code of a worker that has found the checkpoints of another job.
+pub(super) const IN_USE_CODE: &str = "TR-4013";
 
 /// The operators that lose state, with the reasons.
 pub(crate) fn losses_text(changes: &[OperatorChange]) -> String {
@@ -120,9 +122,22 @@ impl Pass<'_> {
             Some(RestoreFacts::Ready { .. }) => None,
             None if from.pin().is_some() => None,
             None => wait("the source of spec.restoreFrom has not been looked up yet".to_owned()),
+            Some(_) if self.may_have_restored() => None,
             Some(RestoreFacts::Waiting(why)) => wait(why.clone()),
             Some(RestoreFacts::Refused(why)) => refuse(why.clone()),
         }
+    }
+
+    /// Whether a deleted job of this name may have applied `spec.restoreFrom` already. Only its checkpoints can tell.
+    fn may_have_restored(&self) -> bool {
+        let may_have_checkpoints = !self.observed.claims.is_empty() || self.job.spec.config.contains_key("checkpoint.directory");
+        (self.status.deployed.is_none() && may_have_checkpoints) || awaits_snapshot(&self.status)
+    }
+
+    /// The workers' last failure since the job was changed or restarted, if it has this error code.
+    pub(super) fn failure_with(&self, code: &str) -> Option<&String> {
+        let restarts = self.status.restarts.as_ref().filter(|restarts| restarts.window_count > 0)?;
+        restarts.last_reason.as_ref().filter(|last| last.contains(code))
     }
 
     /// The state that a start of `revision` would lose, as far as that is known beforehand.
@@ -150,6 +165,9 @@ impl Pass<'_> {
 
     /// What keeps the deployed change from starting, apart from its workers' own pods.
     pub(super) fn change_problem(&self) -> Option<Reason> {
+        if let Some(last) = self.failure_with(IN_USE_CODE).filter(|_| !self.is_serving()) {
+            return Some(Reason::new("StartRefused", format!("the workers do not start: {last}")));
+        }
         let order = self.status.state.order.as_ref().filter(|order| order.stage == OrderStage::Ordered && !self.is_serving())?;
         let is_replaced = self.status.operation.as_ref().is_some_and(|operation| operation.order.is_some());
         let deployed = self.status.deployed.as_ref().filter(|deployed| !is_replaced && !deployed.suspended)?;
@@ -158,9 +176,13 @@ impl Pass<'_> {
             let message = format!("{}; it must run once more to hand over its state", problem.message);
             return Some(Reason::new(problem.reason, message));
         }
-        let failures =
-            self.status.restarts.as_ref().filter(|restarts| restarts.window_count > 0 && order.policy == StatePolicy::Keep);
-        let last = failures?.last_reason.as_ref().filter(|last| last.contains(MISMATCH_CODE))?;
+        if let Some(RestoreFacts::Waiting(why) | RestoreFacts::Refused(why)) = &self.observed.change.snapshots.restore
+            && awaits_snapshot(&self.status)
+        {
+            let message = format!("{why}; the workers wait for it, unless their checkpoint shows that it was restored before");
+            return Some(Reason::new("SnapshotNotReady", message));
+        }
+        let last = self.failure_with(MISMATCH_CODE).filter(|_| order.policy == StatePolicy::Keep)?;
         let message = format!(
             "the workers do not start, because they would have to drop state. Revert the change, or set \
              spec.upgrade.allowDroppedState to {}: {last}",

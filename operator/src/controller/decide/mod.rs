@@ -48,10 +48,11 @@ pub use facts::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Ta
 pub(crate) use final_snapshot::final_snapshot_name;
 pub use order::ChangeFacts;
 pub(crate) use order::{
-    accepted_image, allows_dropping, has_checkpoint, pod_count, start_order, state_owner, upgrade_mode, wants_restore,
+    accepted_image, allows_dropping, awaits_snapshot, has_checkpoint, pod_count, start_order, state_owner, upgrade_mode,
+    wants_restore,
 };
 pub(crate) use replies::{Replies, combine};
-pub(crate) use resumed::{SNAPSHOT_FAILED, STATE_DROPPED};
+pub(crate) use resumed::{SNAPSHOT_FAILED, SNAPSHOT_FAILING, STATE_DROPPED};
 use verdict::Verdict;
 pub(crate) use verdict::checked_plan;
 pub use wording::problems_text;

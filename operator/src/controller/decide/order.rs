@@ -4,11 +4,13 @@
 //! only then is it known whose checkpoint is the newest. The workers verify it, and [`super::resumed`] records their answer.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
 use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StateOutcome, StatePolicy};
 use tiderace_crds::v1alpha1::{
     HISTORY_MAX, HistoryEntry, Order, OrderStage, OutcomeKind, RestoreFrom, StreamingJobSpec, StreamingJobStatus, UpgradeMode,
 };
 
+use super::consent::IN_USE_CODE;
 use super::verdict::Verdict;
 use super::{Job, Pass, worker_count};
 use crate::controller::render::names;
@@ -62,12 +64,36 @@ fn open_order(status: &StreamingJobStatus) -> Option<&Order> {
     next.or(status.state.order.as_ref().filter(|order| order.stage == OrderStage::Ordered))
 }
 
+/// The manifest's `restoreFrom`. Its URI is empty if it names a snapshot.
+fn requested_restore(job: &Job) -> Option<RestoreOrder> {
+    let RestoreFrom { snapshot, namespace, uri, newest_in, job: of, mode, allow_stale_rows, nonce, .. } =
+        job.spec.restore_from.as_ref()?;
+    let mode = mode.unwrap_or_default();
+    // Consent is no part of it, so that withdrawing it later restores nothing.
+    let id = |namespace: Option<&String>| match newest_in {
+        Some(folder) => names::hash_object(&json!([folder, of, mode, nonce])),
+        None => names::hash_object(&json!([snapshot, namespace, uri, mode, nonce])),
+    };
+    let uri = uri.as_ref().or(newest_in.as_ref()).cloned().unwrap_or_default();
+    let mut restore = RestoreOrder::new(id(namespace.as_ref().or(Some(&job.namespace))), uri, mode);
+    restore.portable_id = Some(id(namespace.as_ref())).filter(|portable| *portable != restore.id);
+    restore.newest_of = newest_in.as_ref().map(|_| of.as_ref().unwrap_or(&job.name).clone());
+    restore.allow_stale_rows = *allow_stale_rows == Some(true);
+    Some(restore)
+}
+
 /// The id of the manifest's `restoreFrom`, unless it has been applied.
 fn unapplied_restore(job: &Job, status: &StreamingJobStatus) -> Option<String> {
-    let RestoreFrom { snapshot, namespace, uri, mode, nonce, .. } = job.spec.restore_from.as_ref()?;
-    let namespace = namespace.as_ref().unwrap_or(&job.namespace);
-    let value = serde_json::json!([snapshot, namespace, uri, mode.unwrap_or_default(), nonce]);
-    Some(names::hash_object(&value)).filter(|id| !status.state.restored.contains(id))
+    requested_restore(job).map(|restore| restore.id).filter(|id| !status.state.restored.contains(id))
+}
+
+/// Whether the newest order was given without its snapshot, in case the workers' checkpoint has that restore behind it.
+pub(crate) fn awaits_snapshot(status: &StreamingJobStatus) -> bool {
+    open_order(status).and_then(|order| order.restore.as_ref()).is_some_and(|restore| restore.uri.is_empty())
+}
+
+fn take_over_from(spec: &StreamingJobSpec) -> Option<String> {
+    spec.upgrade.as_ref()?.take_over_from.clone()
 }
 
 fn ordered_restore(status: &StreamingJobStatus) -> Option<&String> {
@@ -99,12 +125,14 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
     let order = status.state.order.as_ref()?;
     let mut start = StartOrder::new(&order.id, order.policy);
     start.has_volume = spec.storage.is_some();
+    (start.owner, start.applied_restores) = (order.owner.clone(), order.applied_restores.clone());
     if order.stage < OrderStage::Releasing {
         start.pin.clone_from(&order.snapshot);
         start.previous_workers = order.previous_workers;
     }
     if order.stage == OrderStage::Ordered {
         start.restore.clone_from(&order.restore);
+        start.take_over_from.clone_from(&order.take_over_from);
         start.expects_state = order.expects_state;
     } else {
         start.expects_state = has_checkpoint(status);
@@ -136,6 +164,20 @@ impl Pass<'_> {
         let is_strict = open_order(&self.status).is_some_and(|order| order.policy == StatePolicy::Keep);
         restore.as_ref() != ordered_restore(&self.status)
             || (is_strict && !self.is_serving() && self.policy(revision, restore.is_some()) != StatePolicy::Keep)
+            || (!self.is_serving() && self.unblocks_start())
+    }
+
+    /// Whether the workers' order lacks a snapshot or a consent that is there now.
+    fn unblocks_start(&self) -> bool {
+        let ordered = open_order(&self.status).and_then(|order| order.restore.as_ref());
+        let has_snapshot = matches!(self.observed.change.snapshots.restore, Some(RestoreFacts::Ready { .. }));
+        let newest = open_order(&self.status).or(self.status.state.order.as_ref());
+        (has_snapshot && awaits_snapshot(&self.status))
+            || ordered
+                .zip(requested_restore(self.job))
+                .is_some_and(|(ordered, wanted)| ordered.allow_stale_rows != wanted.allow_stale_rows)
+            || (self.failure_with(IN_USE_CODE).is_some()
+                && newest.is_some_and(|order| order.take_over_from != take_over_from(&self.job.spec)))
     }
 
     /// Whether the newest order restores from the manifest's `restoreFrom`, and has not been committed.
@@ -145,16 +187,16 @@ impl Pass<'_> {
 
     /// Gives the operation the order for the manifest's revision. Call it before the job's outcome is cleared.
     pub(super) fn order_manifest(&mut self, revision: &str, previous: Option<Order>) {
-        let restore = unapplied_restore(self.job, &self.status).and_then(|id| {
-            let from = self.job.spec.restore_from.as_ref()?;
-            let uri = match &self.observed.change.snapshots.restore {
-                Some(RestoreFacts::Ready { uri }) => uri.clone(),
-                _ if from.pin().is_some() => from.uri.clone()?,
+        let mut restore = requested_restore(self.job).filter(|restore| !self.status.state.restored.contains(&restore.id));
+        if let Some(restore) = &mut restore {
+            let previous = previous.and_then(|order| order.restore).filter(|previous| previous.id == restore.id);
+            match (&self.observed.change.snapshots.restore, previous) {
+                (Some(RestoreFacts::Ready { uri }), _) => restore.uri.clone_from(uri),
                 // It was ordered before, so its snapshot was not looked up again.
-                _ => return previous?.restore.filter(|restore| restore.id == id),
-            };
-            Some(RestoreOrder::new(id, uri, from.mode.unwrap_or_default()))
-        });
+                (_, Some(previous)) => restore.uri = previous.uri,
+                (_, None) => {}
+            }
+        }
         let policy = self.policy(revision, restore.is_some());
         self.attach_order(self.job.spec.replicas, policy, restore);
     }
@@ -171,6 +213,10 @@ impl Pass<'_> {
         let hash = names::hash_text(&format!("{} {}", self.job.uid, operation.id));
         order.id = format!("{}-{}", operation.to_epoch, &hash[..8]);
         (order.workers, order.policy, order.restore) = (workers, policy, restore);
+        order.owner = Some(format!("{}/{}", self.job.namespace, self.job.name));
+        order.take_over_from = take_over_from(&self.job.spec);
+        let applied = requested_restore(self.job).filter(|restore| self.status.state.restored.contains(&restore.id));
+        order.applied_restores = applied.iter().flat_map(RestoreOrder::ids).cloned().collect();
         operation.order = Some(order);
     }
 

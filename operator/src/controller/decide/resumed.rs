@@ -16,6 +16,8 @@ use crate::controller::render::names;
 pub(crate) const STATE_DROPPED: &str = "StateDropped";
 /// The reason of the warning about a snapshot that the API server rejected.
 pub(crate) const SNAPSHOT_FAILED: &str = "SnapshotFailed";
+/// The type of the condition about automatic snapshots that fail or are overdue.
+pub(crate) const SNAPSHOT_FAILING: &str = "SnapshotFailing";
 /// How many applied values of `restoreFrom` the status remembers.
 const RESTORES_KEPT: usize = 16;
 /// The size limit of a worker's text in the status.
@@ -305,6 +307,7 @@ impl Pass<'_> {
         let is_allowed =
             self.status.deployed.as_ref().is_some_and(|deployed| allows_dropping(&self.job.spec, &deployed.revision));
         let dropped = self.status.state.dropped.iter().filter(|_| !is_allowed);
+        let failing = self.observed.change.snapshots.health.problem.clone();
         dropped
             .map(|dropped| Wanted {
                 kind: STATE_DROPPED,
@@ -312,6 +315,7 @@ impl Pass<'_> {
                 reason: "SpecChanged",
                 message: dropped.message.clone(),
             })
+            .chain(failing.map(|Reason { reason, message }| Wanted { kind: SNAPSHOT_FAILING, status: "True", reason, message }))
             .collect()
     }
 

@@ -30,6 +30,7 @@ pub struct Pods {
     operator: Arc<ClientConfig>,
     processes: Vec<Option<Child>>,
     pub epoch: u64,
+    pub uid: &'static str,
     /// Passed to every process when it starts.
     pub environment: Vec<(String, String)>,
     /// Of each worker.
@@ -49,7 +50,18 @@ impl Pods {
         std::fs::create_dir(folder.path().join("tls")).unwrap();
         let operator = issue_certificates(&folder.path().join("tls"), &host);
         let processes = (0..workers).map(|_| None).collect();
-        Self { folder, host, operator, processes, epoch: 1, environment: Vec::new(), cores: 1, donors: 0, spec: json!({}) }
+        Self {
+            folder,
+            host,
+            operator,
+            processes,
+            epoch: 1,
+            uid: "uid",
+            environment: Vec::new(),
+            cores: 1,
+            donors: 0,
+            spec: json!({}),
+        }
     }
 
     /// Replaces the CA and all certificates.
@@ -108,7 +120,12 @@ impl Pods {
         let log = File::options().create(true).append(true).open(self.path(worker, "log")).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_tiderace"))
             .args(["serve", "--job-directory=job", "--tls-directory=../tls", "--secrets-directory=secrets"])
-            .args(["--work-directory=work", "--termination-log=termination", "--job-uid=uid", "--drain-seconds=120"])
+            .args([
+                "--work-directory=work",
+                "--termination-log=termination",
+                &format!("--job-uid={}", self.uid),
+                "--drain-seconds=120",
+            ])
             .arg(format!("--listen-address={}{worker}", self.host))
             .args([format!("--admin-port={ADMIN_PORT}"), format!("--health-port={HEALTH_PORT}")])
             .args(["--serving-directory=../serving", &format!("--sql-port={SQL_PORT}"), &format!("--https-port={HTTPS_PORT}")])

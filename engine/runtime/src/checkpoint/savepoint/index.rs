@@ -24,6 +24,8 @@ pub(crate) struct Index {
     pub job: String,
     pub version: u64,
     pub time_us: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// By relative path.
     pub files: BTreeMap<String, Digest>,
 }
@@ -38,6 +40,9 @@ pub struct Outline {
     pub version: u64,
     /// The job's time at the checkpoint, µs since 1970.
     pub time_us: i64,
+    /// The StreamingJob, as NAMESPACE/NAME, if this is a snapshot of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The length of each file, by relative path.
     pub files: BTreeMap<String, u64>,
 }
@@ -46,7 +51,7 @@ impl Outline {
     /// An outline without files.
     #[must_use]
     pub fn new(job: &str, version: u64, time_us: i64) -> Self {
-        Self { job: job.to_owned(), version, time_us, files: BTreeMap::new() }
+        Self { job: job.to_owned(), version, time_us, owner: None, files: BTreeMap::new() }
     }
 
     /// The size of all files.
@@ -69,7 +74,8 @@ impl Outline {
     pub(super) fn index(&self, store: impl Fn(&str, u64) -> Result<Digest> + Sync) -> Result<Vec<u8>> {
         let files: Vec<_> = self.files.iter().collect();
         let files = in_parallel(&files, |(path, bytes)| Ok(((*path).clone(), store(path, **bytes)?)))?.into_iter().collect();
-        let index = Index { format: FORMAT, job: self.job.clone(), version: self.version, time_us: self.time_us, files };
+        let (job, owner) = (self.job.clone(), self.owner.clone());
+        let index = Index { format: FORMAT, job, version: self.version, time_us: self.time_us, owner, files };
         encode(&index, Form::Readable).map_err(Diagnostic::internal)
     }
 
@@ -164,7 +170,7 @@ impl Index {
         }
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.files.values().fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 

@@ -7,6 +7,7 @@
 
 mod destination;
 pub(super) mod index;
+mod listing;
 mod objects;
 mod part;
 mod source;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 pub use self::destination::SavepointDestination;
 pub use self::index::{Outline, check_not_savepoint};
+pub use self::listing::{ListedSavepoint, list_savepoints};
 pub use self::objects::{OpenFile, delete_savepoint, download_savepoint, upload_savepoint};
 pub use self::part::{VolumePart, newest_on_volume};
 pub use self::source::{PinnedCheckpoint, SavepointSource};

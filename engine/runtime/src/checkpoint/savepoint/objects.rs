@@ -62,7 +62,7 @@ pub(super) fn upload(bucket: &Bucket<'_>, owner: String, outline: &Outline, open
     Ok(())
 }
 
-fn connect<'a>(location: &Path, say: Say<'a>) -> Result<Bucket<'a>> {
+pub(super) fn connect<'a>(location: &Path, say: Say<'a>) -> Result<Bucket<'a>> {
     if !is_remote(location) {
         let message = format!("expected s3://BUCKET/PREFIX, found '{}'", location.display());
         return Err(Diagnostic::new(Code::InvalidConfig, message));

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiderace_protocol::Checkpoint;
 use tiderace_storage::sync_directory;
 
+use crate::checkpoint::Start;
 use crate::checkpoint::unusable;
 use crate::connect::{WriteHistory, WriteStamp};
 use crate::error::Result;
@@ -31,7 +32,7 @@ pub(crate) struct Stamps {
 
 impl Stamps {
     /// Reads the stamps in the undo `folders`, of which the first is the worker's own. Changes nothing.
-    /// `others` and `is_rewound` are for [`WriteHistory::beside`], `unknown` for [`WriteHistory::beside_unknown`].
+    /// `others` is for [`WriteHistory::beside`], `unknown` for [`WriteHistory::beside_unknown`].
     pub(crate) fn open(
         folders: &[PathBuf],
         job: &str,
@@ -39,8 +40,9 @@ impl Stamps {
         found: Option<&Checkpoint>,
         others: Vec<(String, Option<i64>)>,
         unknown: Option<PathBuf>,
-        is_rewound: bool,
+        start: Option<&Start>,
     ) -> Result<Arc<Self>> {
+        let is_rewound = start.is_some_and(|start| start.is_rewound);
         let checkpoint = found.map(|found| (found.time_us, found.version));
         let resumed = checkpoint.map(|(time_us, version)| format!("{time_us} {version}")).unwrap_or_default();
         // Each attempt to rewind has a new ID, and applies the undo logs of the one before.
@@ -49,8 +51,9 @@ impl Stamps {
         for folder in folders {
             logged.extend(read_all(folder, is_own).map_err(|error| unusable(folder, &error))?);
         }
-        let history = WriteHistory::new(job, worker, checkpoint, logged).beside(others, is_rewound);
-        let history = Arc::new(history.beside_unknown(unknown));
+        let history = WriteHistory::new(job, worker, checkpoint, logged).beside(others, is_rewound).beside_unknown(unknown);
+        let history =
+            Arc::new(if start.is_some_and(|start| start.allows_stale_rows) { history.allowing_stale_rows() } else { history });
         Ok(Arc::new(Self { history, job: job.to_owned(), resumed, folder: folders[0].clone(), file: Mutex::default() }))
     }
 

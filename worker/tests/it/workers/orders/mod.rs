@@ -1,5 +1,6 @@
 //! `tiderace serve` follows the operator's start orders: a job keeps its state through changes, or says what it has lost.
 
+mod identity;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "postgres")]
@@ -61,6 +62,20 @@ impl Deployment {
         }
         self.pods.environment.retain(|(name, _)| name != START);
         self.pods.environment.push((START.to_owned(), order.to_string()));
+    }
+
+    /// Deletes the job and creates it again. Its volumes stay.
+    fn recreate(&mut self, uid: &'static str) {
+        self.kill();
+        (self.pods.uid, self.committed) = (uid, None);
+        fs::remove_dir_all(self.pods.root().join("previous")).unwrap();
+        fs::create_dir(self.pods.root().join("previous")).unwrap();
+    }
+
+    fn on_s3(environment: &[(&str, String)]) -> Self {
+        let mut job = Self::new();
+        job.pods.environment.extend(environment.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+        job
     }
 
     /// Like [`Self::launch`] on one core, with `spec.storage.checkpoints` false.
@@ -618,8 +633,7 @@ fn a_job_that_only_the_first_plan_version_accepts_resumes() {
 #[test]
 fn a_job_on_s3_needs_no_volume() {
     let Some((_s3, environment)) = crate::object_stores::start_s3() else { return };
-    let mut job = Deployment::new();
-    job.pods.environment.extend(environment.into_iter().map(|(name, value)| (name.to_owned(), value)));
+    let mut job = Deployment::on_s3(&environment);
     let mut numbers = Numbers::new(&job);
     let on_s3 = |sql: String| format!("SET 'checkpoint.directory' = 's3://tiderace/job'; {sql}");
     let sql = on_s3(numbers.sql());
