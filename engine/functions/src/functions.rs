@@ -35,6 +35,7 @@ pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts
 pub use crate::number::decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};
 #[doc(hidden)]
 pub use crate::number::decimal_math::{DECIMAL_PRODUCT, DECIMAL_QUOTIENT, DecimalMath};
+pub use crate::parameters::stored_parameters;
 #[doc(hidden)]
 pub use crate::placeholder::{fails_only_on_constants, placeholder};
 pub use crate::registry::{FunctionDoc, list, register};

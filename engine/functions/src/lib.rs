@@ -14,6 +14,7 @@ pub mod functions;
 mod guard;
 mod json;
 mod number;
+mod parameters;
 mod placeholder;
 mod registry;
 mod rows;

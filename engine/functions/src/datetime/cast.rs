@@ -14,8 +14,25 @@ use super::convert::read_time_in;
 use super::pattern::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil};
 use crate::call::{error, error_with_hint, one_argument};
 use crate::error::Code;
+use crate::parameters::{type_text, zone_text};
 use crate::time::Zone;
 use crate::types::timestamp_ltz;
+
+/// See [`crate::parameters`].
+pub(crate) fn stored_parameters(function: &ScalarUDF) -> Option<String> {
+    let function = function.inner();
+    if let Some(TimeText { digits, to, signature: _ }) = function.downcast_ref::<TimeText>() {
+        let digits = digits.map_or_else(|| "None".to_owned(), |digits| format!("Some({digits})"));
+        Some(format!("digits: {digits}, to: {}", type_text(to)))
+    } else if let Some(ListText { zone, signature: _ }) = function.downcast_ref::<ListText>() {
+        Some(format!("zone: {}", zone_text(*zone)))
+    } else if let Some(ReadInstant { zone, is_try, signature: _ }) = function.downcast_ref::<ReadInstant>() {
+        Some(format!("zone: {}, is_try: {is_try}", zone_text(*zone)))
+    } else {
+        let WrittenTime { keeps_zone, signature: _ } = function.downcast_ref::<WrittenTime>()?;
+        Some(format!("keeps_zone: {keeps_zone}"))
+    }
+}
 
 /// The name of the function that formats times, for EXPLAIN.
 pub const TIME_TEXT: &str = "time_text";

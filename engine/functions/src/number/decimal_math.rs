@@ -68,6 +68,21 @@ struct DecimalCall {
     signature: Signature,
 }
 
+/// See [`crate::parameters`].
+pub(crate) fn stored_parameters(function: &ScalarUDF) -> Option<String> {
+    let DecimalCall { math, result, signature: _ } = function.inner().downcast_ref::<DecimalCall>()?;
+    let math = match math {
+        DecimalMath::Quotient => "Quotient".to_owned(),
+        DecimalMath::Product => "Product".to_owned(),
+        DecimalMath::Ceil => "Ceil".to_owned(),
+        DecimalMath::Floor => "Floor".to_owned(),
+        DecimalMath::Trunc(digits) => format!("Trunc({digits})"),
+        DecimalMath::Sign => "Sign".to_owned(),
+        DecimalMath::RoundFloat => "RoundFloat".to_owned(),
+    };
+    Some(format!("math: {math}, result: {}", crate::parameters::type_text(result)))
+}
+
 /// A DECIMAL argument.
 enum Operand<'a> {
     Constant(Option<i128>),

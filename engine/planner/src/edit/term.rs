@@ -23,8 +23,9 @@ use crate::bind::large::stepwise::steps_of;
 use crate::compile::concat_limit::ConcatLimit;
 use crate::compile::scaled_column::ScaledColumn;
 use crate::compile::true_if_error::TrueIfError;
-use crate::functions::{CheckedCall, with_rounded_json};
+use crate::functions::{CheckedCall, stored_parameters, with_rounded_json};
 use crate::optimize::checked_expressions::compiled_body;
+use crate::stream::io::declared_length;
 use crate::user_functions::call::{Implementation, UserCall};
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
@@ -33,8 +34,6 @@ use crate::workarounds::decimal_range::DecimalRange;
 const TERM_BYTES_MAX: usize = 240;
 /// Functions that return their argument, or reject its row.
 const IDENTITIES: &[&str] = &["asked", "not_null", "pinned", "shield", "whole"];
-/// Our functions that have parameters besides their arguments and their result type, by the names of their structs.
-const WITH_PARAMETERS: &[&str] = &["DecimalCall", "Fit", "ListText", "ReadInstant", "TimeText", "WrittenTime"];
 
 pub(super) type Term = Rc<str>;
 pub(super) type Physical = Arc<dyn PhysicalExpr>;
@@ -339,10 +338,10 @@ impl<'c> Scope<'c> {
             }
             return values.pop().map_or_else(|| "null".into(), |last| last.term);
         }
-        let parameters = parameters(&format!("{:?}", function.inner()));
-        let only_checks = name == "fit_declared_length" && parameters.contains("checks: true");
+        let parameters = stored_parameters(function).or_else(|| declared_length::stored_parameters(function));
+        let parameters = parameters.map(|text| format!("{{{text}}}")).unwrap_or_default();
         match args {
-            [value] if only_checks || IDENTITIES.contains(&name) => self.term(value),
+            [value] if declared_length::only_checks(function) || IDENTITIES.contains(&name) => self.term(value),
             [row, path @ ..] if name == "get_field" => {
                 let path = joined(path.iter().map(|key| format!("[{}]", self.term(key))), "");
                 term(format!("{}{path}{}", self.term(row), type_suffix(result.data_type())))
@@ -354,10 +353,4 @@ impl<'c> Scope<'c> {
             }
         }
     }
-}
-
-/// The fields of one of [`WITH_PARAMETERS`] from its `Debug` text, up to its signature; empty for other functions.
-fn parameters(debug: &str) -> String {
-    let fields = debug.split_once(" { ").filter(|(name, _)| WITH_PARAMETERS.contains(name));
-    fields.and_then(|(_, fields)| fields.split_once(", signature: ")).map_or_else(String::new, |(own, _)| format!("{{{own}}}"))
 }

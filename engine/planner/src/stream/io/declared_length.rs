@@ -34,6 +34,20 @@ fn call(expr: Expr, length: DeclaredLength, checks: bool, name: &str) -> Expr {
     ScalarUDF::from(Fit { column: name.to_owned(), length, checks, signature }).call(vec![expr])
 }
 
+/// Whether `function` returns its argument, or rejects its row.
+pub(crate) fn only_checks(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<Fit>().is_some_and(|fit| fit.checks)
+}
+
+/// Like [`crate::functions::stored_parameters`]: the text must never change.
+pub(crate) fn stored_parameters(function: &ScalarUDF) -> Option<String> {
+    let Fit { column, length: DeclaredLength { max, is_fixed, is_bytes }, checks, signature: _ } =
+        function.inner().downcast_ref::<Fit>()?;
+    Some(format!(
+        "column: {column:?}, length: DeclaredLength {{ max: {max}, is_fixed: {is_fixed}, is_bytes: {is_bytes} }}, checks: {checks}"
+    ))
+}
+
 /// Passes values that fit, and rejects, truncates or pads the others.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Fit {
