@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::descriptor::Class;
 use super::outline::{Entry, Ids, Outline};
 use super::pairing::{Partner, pair};
-use super::{OperatorVerdict, Verdict, limits};
+use super::{OperatorVerdict, Verdict, limits, targets};
 use crate::job::JobPlan;
 use crate::runtime::restore::{Backfill, Origin};
 use crate::stream::op::StreamOp;
@@ -79,6 +79,8 @@ pub(super) struct Outcome {
     pub removes_sinks: bool,
     /// As in [`Stored`], but including the old job.
     pub may_have_skipped: bool,
+    /// Likewise.
+    pub former_targets: Vec<String>,
 }
 
 /// What is known about the checkpoint.
@@ -89,6 +91,8 @@ pub(super) struct Stored {
     pub unpublished: BTreeSet<String>,
     /// Whether a run before the old job could skip changing rows for which a module failed.
     pub may_have_skipped: bool,
+    /// See [`targets::Succession::former`].
+    pub former_targets: Vec<String>,
     /// By node of the old plan.
     pub incomplete: BTreeMap<usize, i64>,
 }
@@ -125,11 +129,11 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
         };
         it.decide(entry, decision);
     }
-    let sinks = new.entries().filter(|entry| entry.descriptor.class == Class::Sink);
-    for table in sinks.filter_map(|entry| entry.descriptor.table.as_deref()).collect::<BTreeSet<_>>() {
-        it.sinks(table);
+    let succession = targets::succession(old, &new, &stored.former_targets);
+    for (table, writer) in succession.writers {
+        it.sinks(table, writer);
     }
-    it.finish(&partners, may_have_skipped)
+    it.finish(&partners, may_have_skipped, succession.former)
 }
 
 impl Comparison<'_> {
@@ -244,7 +248,7 @@ impl Comparison<'_> {
         (verdicts, removes_sinks)
     }
 
-    fn finish(mut self, partners: &BTreeMap<usize, Partner>, may_have_skipped: bool) -> Outcome {
+    fn finish(mut self, partners: &BTreeMap<usize, Partner>, may_have_skipped: bool, former_targets: Vec<String>) -> Outcome {
         let mut fresh = Ids::besides(self.old.entries().chain(self.new.entries()).map(|entry| &entry.id));
         let (mut verdicts, mut ids, mut incomplete) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for entry in self.new.entries().filter(|entry| !entry.is_repeated) {
@@ -271,6 +275,7 @@ impl Comparison<'_> {
             padded: self.padded,
             removes_sinks,
             may_have_skipped,
+            former_targets,
         }
     }
 }
@@ -305,6 +310,7 @@ impl Outcome {
             padded: BTreeMap::new(),
             removes_sinks: false,
             may_have_skipped: stored.is_some_and(|stored| stored.may_have_skipped),
+            former_targets: stored.map(|stored| stored.former_targets.clone()).unwrap_or_default(),
         }
     }
 

@@ -19,6 +19,7 @@ mod redact;
 mod restore;
 mod sinks;
 mod sources;
+mod targets;
 mod term;
 
 use std::fmt;

@@ -23,7 +23,7 @@ pub(super) struct Entry {
     pub text: String,
     /// The ids of each input's origins.
     pub upstream: Vec<BTreeSet<String>>,
-    /// The sinks and views that its rows reach.
+    /// The sinks and views that its rows reach. In an edited job, sinks have their old names here.
     pub outputs: BTreeSet<String>,
     /// The UID hint of its statement.
     pub uid: Option<String>,
@@ -73,7 +73,7 @@ impl<'j> Outline<'j> {
     /// With the ids of some nodes given. Other operators get new ones.
     pub(super) fn with_ids(job: &'j JobPlan, given: &BTreeMap<usize, String>) -> Self {
         let mut ids = Ids::besides(given.values());
-        Self::new(job, &mut |entries| {
+        Self::new(job, &BTreeMap::new(), &mut |entries| {
             for entry in entries {
                 entry.id = given.get(&entry.node).cloned().unwrap_or_else(|| ids.next(entry.descriptor.kind));
             }
@@ -82,9 +82,9 @@ impl<'j> Outline<'j> {
 
     /// Describes the plan from the sources down. `assign` gives ids to the operators at one distance from the sources, as the
     /// descriptors of their readers need them.
-    pub(super) fn new(job: &'j JobPlan, assign: &mut dyn FnMut(&mut [Entry])) -> Self {
+    pub(super) fn new(job: &'j JobPlan, renamed: &BTreeMap<String, String>, assign: &mut dyn FnMut(&mut [Entry])) -> Self {
         let nodes = &job.stream.nodes;
-        let (mut outputs, mut flows) = (outputs(nodes), vec![Flow::default(); nodes.len()]);
+        let (mut outputs, mut flows) = (outputs(nodes, renamed), vec![Flow::default(); nodes.len()]);
         let mut outline = Self { job, entries: nodes.iter().map(|_| None).collect() };
         for level in levels(nodes) {
             let (described, steps): (Vec<usize>, Vec<usize>) = level.into_iter().partition(|at| has_descriptor(&nodes[*at].op));
@@ -207,11 +207,14 @@ fn levels(nodes: &[StreamNode]) -> impl Iterator<Item = Vec<usize>> + use<> {
 }
 
 /// For each node, the sinks and views that its rows reach.
-fn outputs(nodes: &[StreamNode]) -> Vec<BTreeSet<String>> {
+fn outputs(nodes: &[StreamNode], renamed: &BTreeMap<String, String>) -> Vec<BTreeSet<String>> {
     let mut outputs = vec![BTreeSet::new(); nodes.len()];
     for (at, node) in nodes.iter().enumerate().rev() {
         match &node.op {
-            StreamOp::Sink(_) => outputs[at].insert(sink_table(node, at).to_owned()),
+            StreamOp::Sink(_) => {
+                let table = sink_table(node, at).to_owned();
+                outputs[at].insert(renamed.get(&table).cloned().unwrap_or(table))
+            }
             StreamOp::Materialize(view) => outputs[at].insert(view.name().to_owned()),
             _ => false,
         };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::descriptor::Class;
 use super::outline::{Entry, Ids, Outline};
+use super::targets;
 use super::term::widens;
 use crate::job::JobPlan;
 
@@ -21,7 +22,7 @@ pub(super) enum Partner {
 pub(super) fn pair<'j>(job: &'j JobPlan, old: &Outline<'_>) -> (Outline<'j>, BTreeMap<usize, Partner>) {
     let mut ids = Ids::besides(old.entries().map(|entry| &entry.id));
     let mut pairing = Pairing { old, partners: BTreeMap::new(), claimed: BTreeSet::new() };
-    let outline = Outline::new(job, &mut |entries| {
+    let outline = Outline::new(job, &targets::old_names(old, job), &mut |entries| {
         pairing.pair_level(entries);
         for entry in entries {
             entry.id = match pairing.partners.get(&entry.node) {

@@ -33,6 +33,9 @@ pub(super) struct JobRecord {
     /// Whether an earlier run could skip changing rows for which a module failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_have_skipped: bool,
+    /// The digests of the targets that the job has updated and no longer writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_targets: Vec<String>,
     edition: u32,
     plan_version: u32,
     pub cores: usize,
@@ -83,6 +86,7 @@ impl JobRecord {
             settings: planner.config.iter().filter(is_stored).map(|(key, value)| (key.clone(), value.clone())).collect(),
             modules: job.modules.clone(),
             may_have_skipped: false,
+            former_targets: Vec::new(),
             edition: match job.edition() {
                 Edition::First => 1,
                 Edition::Second => 2,

@@ -46,6 +46,7 @@ impl Planner {
             Some(record) => {
                 facts.incomplete = record.incomplete();
                 facts.may_have_skipped = record.may_have_skipped;
+                facts.former_targets.clone_from(&record.former_targets);
                 match record.plan(self) {
                     Ok(job) => self.edit(sql, fresh, OldJob { job, ids: record.ids() }, &facts)?,
                     Err(errors) => self.without_old_plan(sql, fresh, &record, &facts, &errors)?,
@@ -198,11 +199,12 @@ impl Planner {
         outcome: Outcome,
         old: Option<JobPlan>,
     ) -> Result<RestorePlan, Diagnostics> {
-        let Outcome { verdicts, origins, backfills, ids, incomplete, padded, removes_sinks, may_have_skipped } = outcome;
+        let Outcome { verdicts, origins, backfills, ids, incomplete, padded, removes_sinks, may_have_skipped, former_targets } =
+            outcome;
         plan.incomplete = incomplete;
         plan.allow_nulls(&padded);
         let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &ids));
-        record.may_have_skipped = may_have_skipped;
+        (record.may_have_skipped, record.former_targets) = (may_have_skipped, former_targets);
         let mut migration = Migration::new(record.encode()?, origins);
         (migration.backfills, migration.old) = (backfills, old.map(|old| old.graph));
         Ok(RestorePlan { plan, verdicts, migration, removes_sinks })

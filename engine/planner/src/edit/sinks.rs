@@ -6,6 +6,7 @@ use super::compare::{Comparison, Decision, SECOND_JOB};
 use super::descriptor::CONNECTOR;
 use super::outline::{Entry, Outline};
 use super::sources::{LOCATION, changed_options};
+use super::targets::Writer;
 use super::term::widens;
 
 const NEW_TABLE: &str = "write the new result to another table, or resume with the old SQL and run the new SQL as a second job with its own checkpoint directory and sinks";
@@ -15,7 +16,7 @@ pub(super) fn unpublished(change: &str) -> Decision {
     Decision::refuse(format!("{change}, but the checkpoint has output for it that is not published yet"), PUBLISH_FIRST)
 }
 
-fn retracts(sink: &Entry) -> bool {
+pub(super) fn retracts(sink: &Entry) -> bool {
     sink.descriptor.inputs[0].retracts
 }
 
@@ -40,17 +41,22 @@ fn key_names<'o>(outline: &Outline<'o>, sink: &Entry) -> Vec<&'o String> {
 
 impl Comparison<'_> {
     /// Decides on all nodes that write `table`.
-    pub(super) fn sinks(&mut self, table: &str) {
+    pub(super) fn sinks(&mut self, table: &str, writer: Writer<'_>) {
         let (old, new) = (self.old, self.new);
-        let (sinks, mut left): (Vec<&Entry>, Vec<&Entry>) = (new.sinks_of(table).collect(), old.sinks_of(table).collect());
-        let changed = if left.is_empty() { Default::default() } else { changed_options(old.job, new.job, table) };
-        let has_moved = changed.iter().any(|key| LOCATION.contains(key));
+        let predecessor = if let Writer::Table(name) = writer { Some(name) } else { None };
+        let sinks: Vec<&Entry> = new.sinks_of(table).collect();
+        let mut left: Vec<&Entry> = predecessor.into_iter().flat_map(|name| old.sinks_of(name)).collect();
+        let changed = predecessor.map(|name| changed_options((old.job, name), (new.job, table))).unwrap_or_default();
         let format = changed.iter().find(|key| key.ends_with("format"));
-        if has_moved && left.iter().any(|before| self.is_unpublished(before)) {
-            return sinks.into_iter().for_each(|sink| self.decide(sink, unpublished("the table has another location")));
-        }
-        if has_moved {
-            left.clear();
+        let has_moved = predecessor != Some(table) && old.sinks_of(table).next().is_some();
+        // Unpublished output is stored under the table's name, with the spelling of its target.
+        if predecessor != Some(table) || changed.iter().any(|key| LOCATION.contains(key)) {
+            let is_waiting = old.sinks_of(table).chain(left.iter().copied()).any(|before| self.is_unpublished(before));
+            if is_waiting {
+                return sinks
+                    .into_iter()
+                    .for_each(|sink| self.decide(sink, unpublished("the table has another name or location")));
+            }
         }
 
         let tests: [fn(&Entry, &Entry) -> bool; 4] = [
@@ -74,6 +80,11 @@ impl Comparison<'_> {
                 Some(before) => self.existing_sink(sink, before),
                 None => self.new_sink(sink, if has_moved { "the table has another location" } else { "it is new" }),
             };
+            if writer == Writer::Former && !matches!(decision.verdict, Verdict::Forward | Verdict::Refuse) {
+                let reason =
+                    "but the job has written to its target before, and that still has the old rows unless you have emptied it";
+                decision.add(Verdict::Partial, reason);
+            }
             if let Some(key) = format.filter(|_| decision.from.is_some()) {
                 decision.add(
                     Verdict::Forward,

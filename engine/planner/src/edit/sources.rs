@@ -75,10 +75,10 @@ pub(super) fn effect(connector: Option<&str>, key: &str) -> Effect {
     }
 }
 
-/// The options of `table` that differ between two jobs. Values aren't shown, as they may be sensitive.
-pub(super) fn changed_options<'j>(old: &'j JobPlan, new: &'j JobPlan, table: &str) -> BTreeSet<&'j str> {
+/// The options that differ between two tables, each with its job. Values aren't shown, as they may be sensitive.
+pub(super) fn changed_options<'j>(old: (&'j JobPlan, &str), new: (&'j JobPlan, &str)) -> BTreeSet<&'j str> {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
-    let [before, after] = [old, new].map(|job| job.table_options.get(table).unwrap_or(&NONE));
+    let [before, after] = [old, new].map(|(job, table)| job.table_options.get(table).unwrap_or(&NONE));
     before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).map(String::as_str).collect()
 }
 
@@ -118,7 +118,7 @@ impl Comparison<'_> {
             let column = key.strip_prefix("fields.").and_then(|rest| rest.rsplit_once('.'));
             column.is_some_and(|(column, _)| declares(jobs[0], table, column) != declares(jobs[1], table, column))
         };
-        let changed = changed_options(jobs[0], jobs[1], table);
+        let changed = changed_options((jobs[0], table), (jobs[1], table));
         let with = |wanted: Effect| {
             changed.iter().find(|key| effect(new.parameter(CONNECTOR), key) == wanted && !is_of_other_column(key))
         };

@@ -70,6 +70,8 @@ pub struct JobPlan {
     unused_tables: Vec<String>,
     /// For each table and sink, the options that give its rows or its position their meaning. No secrets.
     pub(crate) table_options: BTreeMap<String, BTreeMap<String, String>>,
+    /// For each table and sink, the options that name its server. No secrets.
+    pub(crate) addresses: BTreeMap<String, BTreeMap<String, String>>,
     /// Its `UID` hints.
     pub(crate) uids: Vec<(Span, String)>,
     /// The nodes whose results an edit has left incomplete, and the time of the checkpoint that it started from.

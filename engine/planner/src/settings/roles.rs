@@ -167,6 +167,14 @@ pub(crate) fn state_options(options: &Options) -> BTreeMap<String, String> {
     of_state.collect()
 }
 
+/// The options that name a table's server. Connectors let them change under a checkpoint.
+pub(crate) fn address(options: &Options) -> BTreeMap<String, String> {
+    const ENDINGS: [&str; 8] = ["servers", "url", "uri", "host", "hostname", "port", "endpoint", "nodes"];
+    let is_address = |key: &str| ENDINGS.iter().any(|ending| key.ends_with(ending));
+    let shown = options.iter().filter(|(key, value)| !is_secret(key, value) && options.secret_name(key).is_none());
+    shown.filter(|(key, _)| is_address(key)).map(|(key, value)| (key.to_owned(), value.into_owned())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

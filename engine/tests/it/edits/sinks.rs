@@ -3,10 +3,13 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 
+use serde_json::json;
 use tiderace_engine::connect::Connectors;
 use tiderace_engine::error::Code;
+use tiderace_engine::plan::Verdict;
 use tiderace_engine::runtime::Job;
 
+use super::{EditedJob, Net};
 use crate::recovery::lines;
 use crate::worker_connectors::group::moves::MovingJob;
 
@@ -95,4 +98,61 @@ fn an_edit_that_would_lose_unpublished_output_is_refused_until_it_is_published()
     job.feed(&run);
     run.stop();
     assert_eq!(["b", "moved"].map(|table| numbers(folder.path(), table)), [Vec::from_iter(0..24), Vec::from_iter(24..36)]);
+}
+
+const TOTALS: &str = "CREATE TABLE t (k INT, v INT) WITH ('connector' = 'memory');
+    CREATE VIEW g AS SELECT k, sum(v) AS total FROM t GROUP BY k;";
+
+#[test]
+fn sinks_that_are_renamed_or_spelled_otherwise_get_no_row_again() {
+    let job = EditedJob::new(&[]);
+    let sink = |name: &str, path: &str, filter: &str| {
+        let options = format!("'connector' = 'filesystem', 'format' = 'changelog-json', 'path' = '{path}'");
+        format!("CREATE SINK {name} WITH ({options}) AS SELECT * FROM g WHERE {filter};")
+    };
+    let root = job.folder().display().to_string();
+    let revisions = [
+        (["a", "b"], format!("{root}/o")),
+        (["c", "b"], format!("{root}/o")),
+        (["b", "c"], format!("{root}/o")),
+        (["b", "c"], format!("{root}/./o/")),
+        (["d", "c"], format!("file://{root}/p/../o")),
+    ];
+    for (k, ([all, odd], path)) in (0..).zip(&revisions) {
+        let sql = format!("{TOTALS} {} {}", sink(all, path, "true"), sink(odd, &format!("{root}/p"), "k % 2 = 1"));
+        let run = job.start(&sql, 1 + k % 2);
+        assert!(k == 0 || run.verdicts().iter().all(|verdict| *verdict == Verdict::Keep), "{sql}: {:?}", run.0.verdicts());
+        run.insert("t", &[json!({"k": k, "v": 1}), json!({"k": 1, "v": 10})]);
+        run.stop();
+    }
+    let rows = |keys: &[i32]| Net::from_iter(keys.iter().map(|k| (format!("k={k} total={}", if *k == 1 { 51 } else { 1 }), 1)));
+    assert_eq!((job.output("o"), job.output("p")), (rows(&[0, 1, 2, 3, 4]), rows(&[1, 3])));
+}
+
+#[test]
+fn a_target_that_the_job_has_left_is_written_again_only_with_consent() {
+    let all = format!("{TOTALS} CREATE SINK o WITH (${{o}}) AS SELECT * FROM g;");
+    let small = |name: &str| format!("{all} CREATE SINK {name} WITH (${{p}}) AS SELECT * FROM g WHERE total < 100;");
+    let mut job = EditedJob::new(&[]);
+    let run = job.start(&small("p"), 1);
+    run.insert("t", &[json!({"k": 1, "v": 10}), json!({"k": 2, "v": 20})]);
+    run.stop();
+    for cores in [1, 2] {
+        let run = job.start(&all, cores);
+        run.insert("t", &[json!({"k": 1, "v": 500})]);
+        run.stop();
+    }
+    for name in ["p", "renamed"] {
+        let refusal = job.try_start(&small(name), 1).err().unwrap().0.remove(0);
+        assert!(
+            refusal.code == Code::CheckpointMismatch && refusal.message.contains("written to its target before"),
+            "{refusal}"
+        );
+    }
+    std::fs::remove_dir_all(job.folder().join("p")).unwrap();
+    job.allows_dropped_state = true;
+    job.start(&small("p"), 1).stop();
+    job.allows_dropped_state = false;
+    job.start(&small("renamed"), 1).stop();
+    assert_eq!(job.output("p"), Net::from([("k=2 total=20".to_owned(), 1)]));
 }

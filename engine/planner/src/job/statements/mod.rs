@@ -468,6 +468,7 @@ impl ScriptPlanner<'_> {
         let unused_tables = self.tables.keys().filter(is_unused).cloned().collect();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
         let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
+        let addresses = all_options.clone().map(|(name, options)| (name.clone(), roles::address(options))).collect();
         let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
         let uids = text::uids(self.text);
         for (at, _) in
@@ -537,6 +538,7 @@ impl ScriptPlanner<'_> {
                     hint_identity: self.hint_identity,
                     unused_tables,
                     table_options,
+                    addresses,
                     uids,
                     incomplete: BTreeMap::new(),
                     join_keys: self.options.inherited.join_keys.clone(),
