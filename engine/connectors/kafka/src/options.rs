@@ -13,12 +13,14 @@ pub const READERS: &[&str] = &["auto", "native", "librdkafka"];
 pub const ON_UNKNOWN_COMMIT: &[&str] = &["fail", "send-again", "was-sent"];
 pub const REJECT_OR_SKIP: &[&str] = &["reject", "skip"];
 pub const FENCING: &str = "sink.fencing";
+pub const MISSING_TOPIC_TIMEOUT: &str = "scan.missing-topic-timeout";
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
 /// A job resumes from its checkpoint when these change.
 pub const RUNTIME_OPTIONS: &[&str] = &[
     "properties.*",
     "scan.on-data-loss",
+    MISSING_TOPIC_TIMEOUT,
     "scan.reader",
     "scan.topic-partition-discovery.interval",
     "sink.on-unknown-commit",
@@ -53,6 +55,7 @@ macro_rules! with_common {
             option("scan.bounded.timestamp-millis", Integer, None, "Stop before the first record with this timestamp or a later one."),
             option("scan.topic-partition-discovery.interval", Duration, Some("5 min"), "How often a source looks for new topics that match `topic-pattern`. New partitions are found within seconds, and with a watermark so are new topics. 0 finds both only at startup."),
             option("scan.on-data-loss", Choice(ON_DATA_LOSS), Some("fail"), "What a source does when unread records were deleted, or tombstones may have been. `continue` counts them and resumes at the next available record."),
+            option(MISSING_TOPIC_TIMEOUT, Duration, Some("1 min"), "How long the brokers may call a topic that a source has read unknown, as they do after a restart, before it counts as deleted."),
             option("scan.reader", Choice(READERS), Some("auto"), "What fetches records. `native` takes less CPU than `librdkafka`, and needs Kafka 3.1. `auto` uses it where it can, and otherwise librdkafka."),
             option("sink.delivery-guarantee", Choice(GUARANTEES), Some("at-least-once"), "`exactly-once` sends each checkpoint's rows in a transaction, and requires checkpoints. `none` behaves like `at-least-once`."),
             option("sink.transactional-id-prefix", Text, Some("tiderace"), "The prefix of a sink's transactional id and consumer group."),

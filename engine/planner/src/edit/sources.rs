@@ -103,6 +103,20 @@ pub(super) fn positional_columns<'j>(job: &'j JobPlan, table: &str) -> Option<Ve
     Some(physical.map(|(field, _)| field.name().as_str()).collect())
 }
 
+/// Whether an edit of an unbounded Kafka table changes only which topics it reads, and some may stay. Its position is by topic.
+fn changes_topics(jobs: [&JobPlan; 2], table: &str, changed: &BTreeSet<&str>, retracts: bool) -> bool {
+    let options = |key: &str| jobs.map(|job| job.table_options.get(table).and_then(|options| options.get(key)));
+    let is_kafka = options("connector").iter().all(|name| name.is_some_and(|name| name.ends_with("kafka")));
+    let is_unbounded = options("scan.bounded.mode").iter().flatten().all(|mode| mode.eq_ignore_ascii_case("unbounded"));
+    let may_overlap = match options("topic") {
+        [Some(old), Some(new)] => old.split(';').any(|old| new.split(';').any(|new| new.trim() == old.trim())),
+        // Changes from topics that replace the old ones would not match the rows that were read.
+        _ => !retracts,
+    };
+    let is_only_change = changed.iter().all(|key| !LOCATION.contains(key) || key.starts_with("topic"));
+    is_kafka && is_unbounded && may_overlap && is_only_change
+}
+
 impl Comparison<'_> {
     pub(super) fn source(&self, entry: &Entry) -> Decision {
         let new = &entry.descriptor;
@@ -123,7 +137,9 @@ impl Comparison<'_> {
             changed.iter().find(|key| effect(new.parameter(CONNECTOR), key) == wanted && !is_of_other_column(key))
         };
         let retracts = [old, new].map(|source| source.parameter("emits").is_some());
-        if let Some(key) = with(Effect::Location) {
+        let has_other_topics =
+            with(Effect::Location).is_some() && changes_topics(jobs, table, &changed, retracts.contains(&true));
+        if let Some(key) = with(Effect::Location).filter(|_| !has_other_topics) {
             return if retracts.contains(&true) {
                 let reason =
                     format!("option '{key}' has changed, so the table's changes would not match the rows that were read");
@@ -148,6 +164,11 @@ impl Comparison<'_> {
         }
 
         let mut decision = Decision::unchanged(before.node);
+        if has_other_topics {
+            let reason =
+                "its topics have changed: those that it has read before keep their offsets, and others are read from their start";
+            decision.add(Verdict::Forward, reason);
+        }
         let [fields_before, fields_after] = jobs.map(|job| positional_columns(job, table).unwrap_or_default());
         let has_moved = |(at, field): (usize, &&str)| fields_after.contains(field) && fields_after.get(at) != Some(field);
         let values = with(Effect::Values).map(|key| format!("option '{key}' has changed"));

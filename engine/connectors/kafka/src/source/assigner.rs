@@ -11,7 +11,6 @@ use rdkafka::Offset;
 use rdkafka::error::KafkaError;
 
 use super::compaction::{Retentions, now_ms};
-use super::feed;
 use super::group::{Group, Resolved};
 use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
 use super::probe::Probe;
@@ -19,7 +18,8 @@ use super::scan::{Bound, Scan, Topics};
 use super::shared::{SharedState, Split, no_leader};
 use super::standby::{self, Extent, Stage, Standby};
 use super::surveyor::Surveyor;
-use crate::client::{Client, Offsets, REQUEST, TOPIC_TIMEOUT, at_start, unknown_topic};
+use super::{feed, mirror};
+use crate::client::{Client, Offsets, REQUEST, at_start, unknown_topic};
 use crate::connect::JobRun;
 use crate::connect::composite::SwitchPoint;
 use crate::error::{Code, Diagnostic, Result};
@@ -33,6 +33,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
 
+const RECREATED_HINT: &str = "check the broker address, and restart the job: it resumes on a copy with the same records at the same offsets. To read another topic from its start, on top of what was read, set 'scan.on-data-loss' = 'continue'; records that both have then count twice";
+
 pub struct Assigner {
     scan: Arc<Scan>,
     login: Arc<Login>,
@@ -42,6 +44,8 @@ pub struct Assigner {
     splits: Vec<Arc<Split>>,
     /// Since when the broker hasn't listed a split, by its index.
     unlisted: HashMap<usize, Instant>,
+    /// The splits that count as deleted, and that the job has continued without.
+    missing: HashSet<usize>,
     retentions: Retentions,
     probe: Option<Probe>,
 }
@@ -70,6 +74,10 @@ fn is_local(run: &JobRun, number: u64) -> bool {
     run.workers() == 1 || run.local_cores().contains(&offset::core_of(number, run.cores))
 }
 
+fn has_other_id(position: &PartitionOffset, topic: &Topic) -> bool {
+    !position.topic_id.is_empty() && !topic.id.is_empty() && position.topic_id != topic.id
+}
+
 /// The start of each partition, given the next offsets of those that a history has.
 fn after_history(next: &BTreeMap<i32, i64>, listing: &Listing) -> Resolved {
     let offsets = listing.partitions.iter().map(|key| (key.clone(), next.get(&key.1).copied().unwrap_or(0)));
@@ -85,7 +93,7 @@ impl Assigner {
     pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun, standby: Option<Standby>) -> Result<Arc<SharedState>> {
         let shared = Arc::new(SharedState::new(scan, &login, run, standby));
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && shared.stage() != Stage::Waiting);
-        let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| offset::all(&checkpoints.positions))?;
+        let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| scan.partitions(&checkpoints.positions))?;
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
@@ -94,6 +102,7 @@ impl Assigner {
             shared: shared.clone(),
             splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
             unlisted: HashMap::new(),
+            missing: HashSet::new(),
             retentions: Retentions::default(),
             probe: None,
         };
@@ -127,6 +136,8 @@ impl Assigner {
                     self.shared.checks.fetch_add(1, Relaxed);
                 }
                 Err(Diagnostic { code: Code::SourceUnavailable | Code::BrokerRefuses, message, .. }) => {
+                    // The brokers that come back may not know their topics at first.
+                    self.unlisted.clear();
                     *lock(&self.shared.outage) = Some(message)
                 }
                 Err(failure) => self.shared.change(|assignment| assignment.failure = Some(failure)),
@@ -185,6 +196,9 @@ impl Assigner {
         {
             return Err(no_leader(topic, *partition));
         }
+        if refresh == Refresh::Restore {
+            self.follow_copies(&listing)?;
+        }
         let (before, mut has_jumped) = (self.splits.len(), false);
         for at in 0..before {
             has_jumped |= self.check(at, &listing, refresh)?;
@@ -202,7 +216,10 @@ impl Assigner {
             let end = listing.highs.get(&split.start.key()).copied();
             split.tombstones.observe(retention, split.offset.load(Relaxed), end, listed_ms);
         }
-        *lock(&self.shared.outage) = listing.leaderless.first().map(|(topic, partition)| no_leader(topic, *partition).message);
+        let unknown =
+            self.unlisted.keys().min().map(|at| format!("the brokers do not know partition {}", self.splits[*at].start.name()));
+        *lock(&self.shared.outage) =
+            listing.leaderless.first().map(|(topic, partition)| no_leader(topic, *partition).message).or(unknown);
         if refresh != Refresh::Check || has_jumped || self.splits.len() > before {
             self.shared.change(|assignment| {
                 assignment.client = Some(self.client.clone());
@@ -275,15 +292,76 @@ impl Assigner {
         })
     }
 
-    /// Whether the split has to resume at another offset.
+    /// Gives splits the id of a topic that has replaced theirs, if it has the records that the job has last read.
+    fn follow_copies(&mut self, listing: &Listing) -> Result<()> {
+        let mut replaced: BTreeMap<&str, Vec<(usize, PartitionOffset)>> = BTreeMap::new();
+        for (at, split) in self.splits.iter().enumerate().filter(|(_, split)| split.start.topic_id != DELETED) {
+            if let Some(topic) = listing.topics.get(&split.start.topic).filter(|topic| has_other_id(&split.start, topic)) {
+                replaced.entry(topic.name.as_str()).or_default().push((at, split.position()));
+            }
+        }
+        for (topic, splits) in replaced {
+            if let Some((_, position)) = splits.iter().find(|(_, position)| listing.leaderless.contains(&position.key())) {
+                return Err(no_leader(topic, position.partition));
+            }
+            let reaches =
+                |position: &PartitionOffset| listing.highs.get(&position.key()).is_some_and(|high| *high >= position.offset);
+            let is_retained =
+                |position: &PartitionOffset, offset: i64| listing.lows.get(&position.key()).is_some_and(|low| *low <= offset);
+            let last = splits.iter().filter_map(|(_, position)| Some((position, position.last?)));
+            let last = Vec::from_iter(last.filter(|(position, last)| is_retained(position, last.offset)));
+            let is_copy = match splits.iter().all(|(_, position)| reaches(position)) {
+                false => false,
+                true if last.is_empty() => splits.iter().all(|(_, position)| position.offset == 0),
+                true => mirror::has_last_records(&connect(&self.shared.group, &self.login, &self.run)?, &last)
+                    .map_err(|error| self.failed(&error, &format!("topic '{topic}'")))?,
+            };
+            if is_copy {
+                tracing::info!(
+                    table = self.scan.table,
+                    "topic '{topic}' has a new id, but the same records; resuming at the stored offsets"
+                );
+                for (at, position) in splits {
+                    self.splits[at] =
+                        Split::new(PartitionOffset { topic_id: listing.topics[topic].id.clone(), ..position }, 0, 0);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a partition that the brokers don't list, and then goes on without it. Returns whether its split was replaced.
+    fn miss(&mut self, at: usize, position: PartitionOffset) -> Result<bool> {
+        if position.topic_id == DELETED || self.missing.contains(&at) {
+            return Ok(false);
+        }
+        if self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < self.scan.missing_topic_timeout {
+            return Ok(false);
+        }
+        self.shared.lose(&position, "the partition no longer exists", self.splits[at].high.load(Relaxed) - position.offset)?;
+        self.unlisted.remove(&at);
+        // If it comes back, only its id can show that the offset still applies.
+        let position = if position.topic_id.is_empty() || position.end.is_some() {
+            PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, last: None, ..position }
+        } else {
+            self.missing.insert(at);
+            position
+        };
+        self.splits[at] = Split::new(position, 0, 0);
+        Ok(true)
+    }
+
+    /// Whether the split has to be fetched anew.
     fn check(&mut self, at: usize, listing: &Listing, refresh: Refresh) -> Result<bool> {
         let split = self.splits[at].clone();
         if split.is_finished() {
+            self.unlisted.remove(&at);
             return Ok(false);
         }
         let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
         let (position, key) = (split.position(), split.start.key());
         if listing.leaderless.contains(&key) {
+            self.unlisted.remove(&at);
             if refresh == Refresh::Restore {
                 let high = position.end.unwrap_or(position.offset);
                 self.splits[at] = Split::new(position, 0, high);
@@ -293,28 +371,16 @@ impl Assigner {
         let (Some(topic), Some(&low), Some(&high)) =
             (listing.topics.get(&position.topic), listing.lows.get(&key), listing.highs.get(&key))
         else {
-            let is_noted = position.topic_id == DELETED;
-            if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_TIMEOUT {
-                return Ok(false);
-            }
-            self.shared.lose(&position, "the partition no longer exists", split.high.load(Relaxed) - position.offset)?;
-            self.splits[at] = Split::new(
-                PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, last: None, ..position },
-                0,
-                0,
-            );
-            return Ok(true);
+            return self.miss(at, position);
         };
         self.unlisted.remove(&at);
-        let is_recreated = position.topic_id == DELETED
-            || !position.topic_id.is_empty() && !topic.id.is_empty() && position.topic_id != topic.id;
+        let is_back = self.missing.remove(&at);
+        let is_recreated = position.topic_id == DELETED || has_other_id(&position, topic);
         // While the job runs, records below the first offset may have been fetched in time.
         let offset = if is_recreated {
-            self.shared.lose(
-                &position,
-                "the topic was recreated, or this is a different cluster",
-                split.high.load(Relaxed) - position.offset,
-            )?;
+            let what = "the topic was recreated, or this is a different cluster";
+            let lost = self.shared.lose(&position, what, split.high.load(Relaxed) - position.offset);
+            lost.map_err(|error| error.hint(RECREATED_HINT))?;
             low
         } else if is_out_of_range && split.is_rewritten.load(Relaxed) {
             self.shared.lose(&position, "the last record that was read has changed: the log was truncated or recreated", 0)?;
@@ -333,7 +399,7 @@ impl Assigner {
                 let last = position.last.filter(|last| last.offset >= low && position.offset <= high);
                 self.splits[at] = Split::new(PartitionOffset { last, ..position }, low, high);
             }
-            return Ok(false);
+            return Ok(is_back);
         };
         let end = position.end.map(|end| end.min(high));
         self.splits[at] =

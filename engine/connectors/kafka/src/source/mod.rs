@@ -10,6 +10,7 @@ mod group;
 mod handover;
 mod intake;
 mod metadata;
+mod mirror;
 mod offset;
 mod partition;
 mod probe;
@@ -207,7 +208,7 @@ impl Source for KafkaSource {
     }
 
     fn checkpointed(&self, positions: &[Position]) -> Result<()> {
-        self.shared()?.publish(&offset::all(positions)?)
+        self.shared()?.publish(&self.scan.partitions(positions)?)
     }
 
     fn status(&self) -> ConnectorStatus {

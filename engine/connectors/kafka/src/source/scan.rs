@@ -7,10 +7,11 @@ use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaResult;
 use regex::Regex;
 
+use super::offset::{self, PartitionOffset};
 use crate::client::{Client, REQUEST};
-use crate::connect::{Options, TableSpec, UPSERT_KEY};
+use crate::connect::{Options, Position, TableSpec, UPSERT_KEY};
 use crate::error::Result;
-use crate::options::{self, END_MODES, Kind, ON_DATA_LOSS, READERS, START_MODES};
+use crate::options::{self, END_MODES, Kind, MISSING_TOPIC_TIMEOUT, ON_DATA_LOSS, READERS, START_MODES};
 
 #[derive(Debug)]
 pub enum Topics {
@@ -23,6 +24,14 @@ impl Topics {
         match self {
             Self::Named(names) if names.len() == 1 => Some(&names[0]),
             _ => None,
+        }
+    }
+
+    /// Whether the table reads this topic. Its position also has those that an edit has removed, in case they come back.
+    fn contains(&self, topic: &str) -> bool {
+        match self {
+            Self::Named(names) => names.iter().any(|name| name == topic),
+            Self::Pattern(pattern) => pattern.is_match(topic),
         }
     }
 
@@ -73,6 +82,8 @@ pub struct Scan {
     /// How often new topics are looked for. `None`: new topics and partitions are found only at startup.
     pub discovery: Option<Duration>,
     pub continues_after_loss: bool,
+    /// How long the brokers may call a topic unknown before it counts as deleted.
+    pub missing_topic_timeout: Duration,
     pub reader: ReaderChoice,
     pub kind: Kind,
     /// Whether records can delete rows.
@@ -82,6 +93,11 @@ pub struct Scan {
 }
 
 impl Scan {
+    /// The stored offsets of the topics that it reads.
+    pub fn partitions(&self, positions: &[Position]) -> Result<Vec<PartitionOffset>> {
+        Ok(offset::all(positions)?.into_iter().filter(|partition| self.topics.contains(&partition.topic)).collect())
+    }
+
     /// Whether it may read records that are written after the start.
     pub fn reads_new_records(&self) -> bool {
         matches!(self.end, None | Some(Bound::Offsets(_)))
@@ -110,6 +126,7 @@ impl Scan {
             reset: options.choice("properties.auto.offset.reset", &["earliest", "latest", "none"])?,
             discovery: (end.is_none() && !discovery.is_zero()).then_some(discovery),
             continues_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
+            missing_topic_timeout: options::duration(options, MISSING_TOPIC_TIMEOUT)?.unwrap_or(Duration::from_secs(60)),
             reader: match options.choice("scan.reader", READERS)? {
                 Some("native") => ReaderChoice::Native,
                 Some("librdkafka") => ReaderChoice::Librdkafka,

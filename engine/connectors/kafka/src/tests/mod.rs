@@ -20,6 +20,7 @@ mod reading;
 mod rescale;
 mod statements;
 pub mod steps;
+mod topics;
 mod two_brokers;
 mod watermarks;
 mod workers;
