@@ -10,6 +10,7 @@ mod declared;
 mod names;
 mod options;
 mod publisher;
+mod record;
 mod session;
 mod stamps;
 mod start;

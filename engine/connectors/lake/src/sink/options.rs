@@ -11,6 +11,7 @@ pub(super) const SCHEMA_EVOLUTION: &str = "sink.schema-evolution";
 const FILE_SIZE: &str = "sink.rolling-policy.file-size";
 const COMPACTION: &str = "auto-compaction";
 const FENCING: &str = "sink.fencing";
+pub(super) const ACCEPT_LOSS: &str = "sink.accept-lost-checkpoint";
 const CODEC: &str = "parquet.compression";
 
 /// What [`SinkOptions::read`] reads.
@@ -57,10 +58,17 @@ pub const OPTIONS: &[OptionSpec] = &[
         required: false,
         doc: "Whether a sink that updates rows refuses a rewind or rollback to a state from before its last update.",
     },
+    OptionSpec {
+        key: ACCEPT_LOSS,
+        kind: OptionType::Integer,
+        default: None,
+        required: false,
+        doc: "Lets a sink go on although the table has lost its commits up to this checkpoint (TR-3274). A later loss stops it again.",
+    },
 ];
 
 /// The keys of [`OPTIONS`] that may change while a job keeps its state.
-pub const OF_RUNNING: &[&str] = &[SCHEMA_EVOLUTION, FILE_SIZE, COMPACTION, CODEC, PARTIAL_COMMITS, FENCING];
+pub const OF_RUNNING: &[&str] = &[SCHEMA_EVOLUTION, FILE_SIZE, COMPACTION, CODEC, PARTIAL_COMMITS, FENCING, ACCEPT_LOSS];
 
 /// How a sink writes. Formats override the public fields from options of their own.
 #[derive(Clone, Debug)]
@@ -77,6 +85,7 @@ pub struct SinkOptions {
     /// The table's folder, if the options name a local one.
     pub folder: Option<PathBuf>,
     pub(super) is_fenced: bool,
+    pub(super) accepted_loss: Option<u64>,
     pub(super) evolves_schema: bool,
     pub(super) allows_partial_commits: bool,
 }
@@ -95,6 +104,7 @@ impl SinkOptions {
             compression: ParquetOptions::read(options)?.codec,
             folder: None,
             is_fenced: options.bool(FENCING)?.unwrap_or(true),
+            accepted_loss: options.integer(ACCEPT_LOSS)?,
             evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
             allows_partial_commits: options.bool(PARTIAL_COMMITS)?.unwrap_or(false),
         })

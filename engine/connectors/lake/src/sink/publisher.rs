@@ -10,6 +10,7 @@ use tiderace_connect::connect::{JobRun, RunCheckpoints};
 
 use super::declared::Declared;
 use super::names::{Origin, Owner, descriptor_folder, marker_key};
+use super::record::TableRecord;
 use super::stamps::Stamps;
 use super::start::check_marker;
 use crate::commit::Committer;
@@ -23,6 +24,8 @@ pub(super) struct Publisher {
     declared: Arc<Declared>,
     pub committer: Committer,
     stamps: Option<Stamps>,
+    /// `None` without checkpoints.
+    record: Option<TableRecord>,
     marker_key: String,
     /// The checkpoint that the run resumes from.
     resumed: u64,
@@ -31,9 +34,23 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(declared: Arc<Declared>, committer: Committer, marker_key: String, run: &JobRun) -> Self {
+    pub fn new(
+        declared: Arc<Declared>,
+        committer: Committer,
+        marker_key: String,
+        record: Option<TableRecord>,
+        run: &JobRun,
+    ) -> Self {
         let resumed = run.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.version);
-        Self { stamps: Stamps::of(&declared, run), declared, committer, marker_key, resumed, marker_max: AtomicU64::new(resumed) }
+        Self {
+            stamps: Stamps::of(&declared, run),
+            declared,
+            committer,
+            record,
+            marker_key,
+            resumed,
+            marker_max: AtomicU64::new(resumed),
+        }
     }
 
     /// `run` is the number of the current run.
@@ -46,10 +63,13 @@ impl Publisher {
             return Err(self.declared.replaced());
         }
         let previous = self.marker_max.fetch_max(version, Ordering::Relaxed);
-        check_marker(&self.declared, snapshot.marker(&self.marker_key)?, previous)?;
+        let found = snapshot.marker(&self.marker_key)?;
+        check_marker(&self.declared, found, previous)?;
+        self.record.as_ref().map_or(Ok(()), |record| record.check(&self.declared, &*snapshot, found))?;
         check_versions(pieces, run, previous + 1..=version)?;
         let marker = Marker { key: self.marker_key.clone(), version };
-        self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))
+        self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))?;
+        self.record.as_ref().map_or(Ok(()), |record| record.confirm(&self.declared, version))
     }
 
     /// Commits under the other revision's marker, so that a rollback to it doesn't repeat the rows.

@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::declared::{Declared, MANAGED};
 use super::names::{Origin, Owner, marker_key};
 use super::publisher::Publisher;
+use super::record::TableRecord;
 use super::start::open_table;
 use crate::commit::{CommitOptions, Committer};
 use crate::table::{Snapshot, SnapshotRef};
@@ -64,14 +65,14 @@ impl Session {
             declared,
         };
         if run.worker() == 0 {
-            let snapshot = open_table(&session.declared, run, &session.marker_key)?;
-            session.publisher = Some(session.new_publisher(run, &*snapshot)?);
+            let (snapshot, record) = open_table(&session.declared, run, &session.marker_key)?;
+            session.publisher = Some(session.new_publisher(run, &*snapshot, record)?);
             session.snapshot = OnceLock::from(Ok(snapshot));
         }
         Ok(session)
     }
 
-    fn new_publisher(&self, run: &JobRun, snapshot: &dyn Snapshot) -> Result<Publisher> {
+    fn new_publisher(&self, run: &JobRun, snapshot: &dyn Snapshot, record: Option<TableRecord>) -> Result<Publisher> {
         let is_managed = snapshot.property(MANAGED) == Some("true");
         let compacts = self.declared.options.compaction.unwrap_or(is_managed);
         let options = CommitOptions {
@@ -82,7 +83,7 @@ impl Session {
             run: run.clone(),
         };
         let committer = Committer::new(self.declared.table.clone(), snapshot, options)?;
-        Ok(Publisher::new(self.declared.clone(), committer, self.marker_key.clone(), run))
+        Ok(Publisher::new(self.declared.clone(), committer, self.marker_key.clone(), record, run))
     }
 
     /// The snapshot whose layout the run writes. Other workers load it with their first rows, when worker 0 has made it fit.

@@ -1,47 +1,37 @@
 //! Loads or creates the table at the start of a run, and checks that it goes with the checkpoint.
 
-use std::path;
-
-use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::{JobRun, RunCheckpoints};
+use tiderace_connect::connect::JobRun;
 
 use super::declared::Declared;
+use super::record::TableRecord;
 use super::stamps::Stamps;
-use crate::table::{At, Snapshot, SnapshotRef};
+use crate::table::{At, SnapshotRef};
 
-/// The file of the [`TableRecord`] in [`RunCheckpoints::folder`].
-const RECORD_FILE: &str = "lake-table.json";
-
-/// Which table a job writes. A missing marker doesn't show that the table is another one, as there may have been no rows.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct TableRecord {
-    job: String,
-    target: String,
-    table_id: String,
-}
-
-/// Returns a snapshot that fits the sink. Only for worker 0.
-pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) -> Result<SnapshotRef> {
+/// Returns a snapshot that fits the sink, and the table's record if the job has checkpoints. Only for worker 0.
+pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) -> Result<(SnapshotRef, Option<TableRecord>)> {
     let resumed = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
-    let known_id = resumed.map(|checkpoints| recorded_id(declared, checkpoints)).transpose()?.flatten();
+    let mut record = resumed.map(|checkpoints| TableRecord::load(declared, checkpoints)).transpose()?.flatten();
     let found = declared.table.load(At::Latest)?;
-    if known_id.is_some() && known_id.as_deref() != found.as_ref().map(|snapshot| snapshot.table_id()) {
+    if record.as_ref().is_some_and(|record| Some(record.table_id.as_str()) != found.as_ref().map(|snapshot| snapshot.table_id()))
+    {
         return Err(declared.replaced());
     }
     let snapshot = found.map_or_else(|| declared.table.create(&declared.definition).and_then(|()| declared.load()), Ok)?;
-    check_marker(declared, snapshot.marker(marker_key)?, resumed.map_or(0, |checkpoints| checkpoints.version))?;
+    let marker = snapshot.marker(marker_key)?;
+    check_marker(declared, marker, resumed.map_or(0, |checkpoints| checkpoints.version))?;
+    record.as_ref().map_or(Ok(()), |record| record.check(declared, &*snapshot, marker))?;
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
     let snapshot = declared.evolve(snapshot)?;
-    if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| known_id.is_none()) {
+    if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
         if declared.has_key() && !snapshot.files()?.is_empty() {
             let table = declared.table.name();
             tracing::warn!(sink = declared.name, "{table} already has rows; keys that this job does not write stay in it");
         }
-        record(declared, checkpoints, &*snapshot)?;
+        record = Some(TableRecord::create(declared, checkpoints, &*snapshot)?);
         run.persist_files()?;
     }
-    Ok(snapshot)
+    Ok((snapshot, record))
 }
 
 /// Refuses a table that is ahead of the job: its next commits would be skipped, or repeat rows.
@@ -54,29 +44,4 @@ pub(super) fn check_marker(declared: &Declared, marker: Option<u64>, version: u6
     Err(Diagnostic::new(Code::CommitMismatch, message).hint(
         "run the job once, from its newest checkpoint; or start from a savepoint with `--rewind`, which writes the later rows again",
     ))
-}
-
-fn recorded_id(declared: &Declared, checkpoints: &RunCheckpoints) -> Result<Option<String>> {
-    let location = record_location(checkpoints)?;
-    let Some(content) = declared.table.store().get_if_exists(&location)? else { return Ok(None) };
-    let record: TableRecord = serde_json::from_slice(&content).map_err(|error| {
-        Diagnostic::new(Code::CheckpointDamaged, format!("cannot read '{location}': {error}"))
-            .hint("remove the file, if the table is still the one that the job has written")
-    })?;
-    Ok((record.job == checkpoints.job && record.target == declared.table.name()).then_some(record.table_id))
-}
-
-fn record(declared: &Declared, checkpoints: &RunCheckpoints, snapshot: &dyn Snapshot) -> Result<()> {
-    let record =
-        TableRecord { job: checkpoints.job.clone(), target: declared.table.name(), table_id: snapshot.table_id().to_owned() };
-    let content = serde_json::to_vec(&record).map_err(|error| Diagnostic::internal(error.to_string()))?;
-    declared.table.store().put(&record_location(checkpoints)?, &content.into())
-}
-
-fn record_location(checkpoints: &RunCheckpoints) -> Result<String> {
-    let file = path::absolute(checkpoints.folder.join(RECORD_FILE)).ok();
-    file.and_then(|file| file.into_os_string().into_string().ok()).ok_or_else(|| {
-        Diagnostic::new(Code::CheckpointFailed, format!("cannot resolve the path '{}'", checkpoints.folder.display()))
-            .hint("set 'checkpoint.directory' to an absolute path in UTF-8")
-    })
 }

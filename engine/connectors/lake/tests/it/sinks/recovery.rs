@@ -1,17 +1,20 @@
 //! Restarts, rescales, savepoints and revisions.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use serde_json::json;
 use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, JobRun, RunCheckpoints, SinkRef};
-use tiderace_engine::error::Code;
+use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::ids::{CoreId, Epoch};
 use tiderace_engine::plan::Planner;
 
 use super::{commits_with_rows, read_numbers};
 use crate::group::moves::MovingJob;
-use crate::support::{FORMATS, Format, Lake, assert_fails, connectors, files_below};
+use crate::support::{FORMATS, Format, Lake, assert_fails, connectors, files_below, with_checkpoints};
 
 /// Copies numbers to two tables. A kill during an outage leaves the first one ahead of the second.
 fn copying(lakes: &[Lake; 2]) -> (MovingJob, impl Fn(&str) -> Vec<i64>) {
@@ -92,6 +95,41 @@ fn missing_files_and_a_replaced_table_stop_the_job_until_they_are_back() {
         fs::rename(&aside, lake.root()).unwrap();
         job.start(1, 1).stop();
         assert_eq!(read("b"), Vec::from_iter(0..job.count));
+    }
+}
+
+#[test]
+fn a_table_that_has_lost_commits_stops_the_job_until_that_loss_is_accepted() {
+    for lake in FORMATS.map(Lake::new) {
+        let backup = lake.path("backup");
+        let copy = |from: &Path, to: &Path| {
+            fs::remove_dir_all(to).ok();
+            assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+        };
+        let append = |lake: &Lake, n: i64| -> Result<(), Diagnostic> {
+            let sql = format!(
+                "CREATE TABLE t (n BIGINT) WITH ('connector' = 'memory'); CREATE TABLE o (n BIGINT) WITH ({});
+                 INSERT INTO o SELECT n FROM t",
+                lake.options()
+            );
+            let job = with_checkpoints(&sql, &lake.path("job")).start().map_err(|mut errors| errors.0.remove(0))?;
+            let input = job.input("t").unwrap();
+            input.push(input.batch(&[json!({"n": n})]).unwrap()).unwrap();
+            job.flush().unwrap();
+            job.stop().map(drop)
+        };
+        append(&lake, 1).unwrap();
+        copy(&lake.root(), &backup);
+        append(&lake, 2).unwrap();
+        copy(&backup, &lake.root());
+        let refusal = append(&lake, 3).unwrap_err();
+        assert!(refusal.code == Code::CommitMismatch && refusal.message.contains("has lost rows"), "{refusal}");
+
+        let accepting = lake.with("sink.accept-lost-checkpoint", refusal.hint.unwrap().rsplit('\'').nth(1).unwrap());
+        append(&accepting, 3).unwrap();
+        assert_eq!(read_numbers(&lake), [1, 3]);
+        copy(&backup, &lake.root());
+        assert_eq!(append(&accepting, 4).unwrap_err().code, Code::CommitMismatch);
     }
 }
 

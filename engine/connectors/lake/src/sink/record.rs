@@ -1,0 +1,81 @@
+//! What worker 0's volume knows of the table: which one it is, and the job's last commit to it.
+
+use std::path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde::{Deserialize, Serialize};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::RunCheckpoints;
+
+use super::declared::Declared;
+use super::options::ACCEPT_LOSS;
+use crate::table::Snapshot;
+
+/// In [`RunCheckpoints::folder`].
+const FILE: &str = "lake-table.json";
+/// With this property Delta forgets the marker of a job that is idle.
+const MARKER_RETENTION: &str = "delta.setTransactionRetentionDuration";
+
+/// A missing marker doesn't show that the table is another one, as there may have been no rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct TableRecord {
+    job: String,
+    target: String,
+    pub table_id: String,
+    /// The last checkpoint whose commit the table has confirmed.
+    #[serde(default)]
+    confirmed: AtomicU64,
+    #[serde(skip)]
+    location: String,
+}
+
+impl TableRecord {
+    /// `None` if the job has not written this target yet.
+    pub fn load(declared: &Declared, checkpoints: &RunCheckpoints) -> Result<Option<Self>> {
+        let location = location(checkpoints)?;
+        let Some(content) = declared.table.store().get_if_exists(&location)? else { return Ok(None) };
+        let record: Self = serde_json::from_slice(&content).map_err(|error| {
+            Diagnostic::new(Code::CheckpointDamaged, format!("cannot read '{location}': {error}"))
+                .hint("remove the file, if the table is still the one that the job has written")
+        })?;
+        Ok((record.job == checkpoints.job && record.target == declared.table.name()).then_some(Self { location, ..record }))
+    }
+
+    pub fn create(declared: &Declared, checkpoints: &RunCheckpoints, snapshot: &dyn Snapshot) -> Result<Self> {
+        let (job, target, table_id) = (checkpoints.job.clone(), declared.table.name(), snapshot.table_id().to_owned());
+        let record = Self { job, target, table_id, confirmed: AtomicU64::new(0), location: location(checkpoints)? };
+        record.confirm(declared, 0).map(|()| record)
+    }
+
+    /// The table has the rows of checkpoint `version`.
+    pub fn confirm(&self, declared: &Declared, version: u64) -> Result<()> {
+        self.confirmed.store(version, Ordering::Relaxed);
+        let content = serde_json::to_vec(self).map_err(|error| Diagnostic::internal(error.to_string()))?;
+        declared.table.store().put(&self.location, &content.into())
+    }
+
+    /// Refuses a table that has lost commits, as when another writer has replaced one, or its metadata was restored.
+    pub fn check(&self, declared: &Declared, snapshot: &dyn Snapshot, marker: Option<u64>) -> Result<()> {
+        let (confirmed, found) = (self.confirmed.load(Ordering::Relaxed), marker.unwrap_or(0));
+        if found >= confirmed || marker.is_none() && snapshot.property(MARKER_RETENTION).is_some() {
+            return Ok(());
+        }
+        let message = format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
+        if declared.options.accepted_loss != Some(confirmed) {
+            return Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
+                "restore the table's newest version, or fill a new table with a new checkpoint directory; to go on without those \
+                 rows, set '{ACCEPT_LOSS}' = '{confirmed}'"
+            )));
+        }
+        tracing::warn!(sink = declared.name, code = %Code::CommitMismatch, "{message}");
+        self.confirm(declared, found)
+    }
+}
+
+fn location(checkpoints: &RunCheckpoints) -> Result<String> {
+    let file = path::absolute(checkpoints.folder.join(FILE)).ok();
+    file.and_then(|file| file.into_os_string().into_string().ok()).ok_or_else(|| {
+        Diagnostic::new(Code::CheckpointFailed, format!("cannot resolve the path '{}'", checkpoints.folder.display()))
+            .hint("set 'checkpoint.directory' to an absolute path in UTF-8")
+    })
+}
