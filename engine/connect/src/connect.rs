@@ -33,6 +33,8 @@ pub use crate::traits::composite;
 pub use crate::traits::hints::ScanHints;
 pub use crate::traits::history::{WriteHistory, WriteStamp};
 #[doc(hidden)]
+pub use crate::traits::known_target::{ACCEPT_LOSS, KnownTarget, TargetIdentity};
+#[doc(hidden)]
 pub use crate::traits::row_times;
 pub use crate::traits::run::{ConnectorStatus, FileMirror, Generation, JobRun, RunCheckpoints, RunFlags, Slot};
 pub use crate::traits::sink::{ChangelogMode, Changes, DirectWriter, LOCAL_TIME_ZONE, Sink, SinkRef, SinkWriter};

@@ -3,6 +3,7 @@
 pub mod composite;
 pub mod hints;
 pub mod history;
+pub mod known_target;
 pub mod lookup;
 pub mod row_times;
 pub mod run;

@@ -24,6 +24,7 @@ use twox_hash::XxHash3_64;
 
 use super::Session;
 use super::intent::{Intent, Spans};
+use super::known_topic::KnownTopic;
 use super::latest::Latest;
 use super::limits::Limits;
 use super::marker::Marker;
@@ -117,6 +118,8 @@ pub struct Committer {
     latest: Latest,
     /// `None` unless the records are updates.
     pub stamps: Option<Stamps>,
+    /// `None` unless the records are updates.
+    pub known: Option<Arc<KnownTopic>>,
     /// The stamp of another revision's output.
     pub left_stamp: Option<WriteStamp>,
 }
@@ -139,6 +142,7 @@ impl Committer {
             is_open: false,
             latest: Latest::default(),
             stamps: None,
+            known: None,
             left_stamp: None,
         })
     }
@@ -243,6 +247,7 @@ impl Committer {
 
     /// Sends what the broker lacks.
     fn attempt(&mut self, load: &Load<'_>) -> Result<()> {
+        self.known.as_ref().map_or(Ok(()), |known| known.check())?;
         let (sender, found) = match self.connected.take() {
             Some((mut sender, marker)) => {
                 sender.count_partitions()?;

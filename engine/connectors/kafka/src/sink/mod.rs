@@ -4,6 +4,7 @@ mod committer;
 mod fence;
 mod intent;
 mod key_schema;
+mod known_topic;
 mod latest;
 mod limits;
 mod marker;
@@ -19,15 +20,15 @@ mod writer;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arrow::datatypes::SchemaRef;
 
 use crate::client::at_start;
 use crate::connect::outbox::Outbox;
 use crate::connect::{
-    ChangelogMode, ConnectorStatus, CoreInit, HeldPieces, JobRun, PARTIAL_COMMITS, Ring, RunCheckpoints, Sink, SinkRef,
-    SinkWriter, TableSpec,
+    ACCEPT_LOSS, ChangelogMode, ConnectorStatus, CoreInit, HeldPieces, JobRun, KnownTarget, PARTIAL_COMMITS, Ring,
+    RunCheckpoints, Sink, SinkRef, SinkWriter, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
 use crate::layout::Layout;
@@ -37,6 +38,7 @@ use crate::{internal, lock};
 use committer::{Address, Committer, OnUnknown};
 use fence::Fence;
 use key_schema::KeySchema;
+use known_topic::KnownTopic;
 use latest::Latest;
 use limits::Limits;
 use sender::{Purpose, Receipts, Sender};
@@ -93,8 +95,10 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
             Some("was-sent") => OnUnknown::WasSent,
             _ => OnUnknown::Fail,
         },
+        accepted_loss: options.text(ACCEPT_LOSS).map(str::to_owned),
         topic,
         properties,
+        known: Mutex::default(),
         session: Mutex::default(),
         delivery: Mutex::default(),
     }))
@@ -135,6 +139,8 @@ pub struct Session {
     login: Arc<Login>,
     limits: Limits,
     key_schema: KeySchema,
+    /// A topic of updates, and how many of its partitions have keys.
+    key_partitions: OnceLock<(String, i32)>,
     too_large: Skipped,
     invalid_timestamps: Skipped,
     /// Records accepted by writers but not yet by the broker.
@@ -186,6 +192,7 @@ struct KafkaSink {
     /// See [`has_primary_key_as_key`].
     key_is_primary: Option<bool>,
     on_unknown: OnUnknown,
+    accepted_loss: Option<String>,
     skips_too_large: bool,
     skips_invalid_timestamps: bool,
     notes: Vec<String>,
@@ -193,6 +200,7 @@ struct KafkaSink {
     session: Mutex<Option<Arc<Session>>>,
     /// Set while a job runs.
     delivery: Mutex<Option<Delivery>>,
+    known: Mutex<Option<Arc<KnownTopic>>>,
 }
 
 impl fmt::Debug for KafkaSink {
@@ -214,6 +222,7 @@ impl KafkaSink {
             limits: at_start(run, || Limits::fetch(&login, run, &self.topic))?,
             login,
             key_schema: KeySchema::load(run, &self.topic)?,
+            key_partitions: OnceLock::new(),
             too_large: Skipped::new("too_large", self.skips_too_large),
             invalid_timestamps: Skipped::new("invalid_timestamp", self.skips_invalid_timestamps),
             unsent: 0.into(),
@@ -350,6 +359,10 @@ impl Sink for KafkaSink {
             return Err(error.hint("enable checkpoints with SET 'checkpoint.directory' = '…'"));
         }
         let session = self.connect(run)?;
+        let known = match &run.checkpoints {
+            Some(own) => KnownTopic::open(&session, self.address(&own.job, run.worker()), self.accepted_loss.as_deref())?,
+            None => None,
+        };
         let committed = run.checkpoints.as_ref().filter(|_| self.is_exactly_once);
         let stamps = committed.map_or(Ok(None), |checkpoints| self.committed_stamps(&session, checkpoints))?;
         // This check spares a job that is still running. The one after the fence decides.
@@ -378,18 +391,20 @@ impl Sink for KafkaSink {
                     return Err(Diagnostic::new(Code::SinkFenced, message).hint("restore into an empty checkpoint directory"));
                 }
                 let mut committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
-                committer.stamps = stamps;
+                (committer.stamps, committer.known) = (stamps, known.clone());
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
             }
             None => self.at_least_once(&session)?,
         };
         *lock(&self.session) = Some(session);
         *lock(&self.delivery) = Some(delivery);
+        *lock(&self.known) = known;
         Ok(())
     }
 
     fn end(&self) {
         *lock(&self.delivery) = None;
+        *lock(&self.known) = None;
     }
 
     fn status(&self) -> ConnectorStatus {
@@ -443,7 +458,7 @@ impl Sink for KafkaSink {
     }
 
     fn shared_files(&self) -> &[&str] {
-        &[key_schema::FILE]
+        &[key_schema::FILE, KnownTarget::FILE]
     }
 
     fn holds_back(&self, pieces: &[String]) -> Result<bool> {
@@ -484,6 +499,6 @@ impl Sink for KafkaSink {
             Delivery::Fenced(transactions) => Target::Queue(transactions, Default::default()),
             Delivery::ExactlyOnce { outbox, address, .. } => Target::Outbox(outbox.writer(), address),
         };
-        Ok(Box::new(Writer::new(&self.plan, session, target, init.core.0)?))
+        Ok(Box::new(Writer::new(&self.plan, session, target, lock(&self.known).clone(), init.core.0)?))
     }
 }

@@ -96,7 +96,7 @@ pub struct Sender {
     pub producer: Arc<PolledProducer>,
     session: Arc<Session>,
     topic: String,
-    /// The last known partition count; only for records with a slot.
+    /// How many partitions it writes to. Only appended records without a slot may go to others.
     pub partitions: i32,
     /// How long [`Self::call`] retries.
     pub call_timeout: Duration,
@@ -145,8 +145,12 @@ impl Sender {
         if let Some(error) = found.error() {
             return Err(self.failed(&KafkaError::MetadataFetch(error.into())));
         }
-        self.partitions = found.partitions().len().max(1) as i32;
+        self.partitions = (found.partitions().len().max(1) as i32).min(self.key_partitions().unwrap_or(i32::MAX));
         Ok(())
+    }
+
+    fn key_partitions(&self) -> Option<i32> {
+        self.session.key_partitions.get().filter(|(topic, _)| *topic == self.topic).map(|(_, partitions)| *partitions)
     }
 
     pub fn context(&self) -> &Context {
@@ -174,10 +178,12 @@ impl Sender {
             frame::headers(output_record.headers)
                 .fold(OwnedHeaders::new(), |all, (name, value)| all.insert(Header { key: &name, value }))
         };
+        let of_key = || self.key_partitions().and(output_record.key).map(|key| ffi::partition_of_key(key, self.partitions));
+        let partition = output_record.slot.map(|slot| slot % self.partitions).or_else(of_key);
         self.until(receipts, || {
             let record = BaseRecord {
                 topic: &self.topic,
-                partition: output_record.slot.map(|slot| slot % self.partitions),
+                partition,
                 payload: output_record.value,
                 key: output_record.key,
                 // librdkafka would replace 0 with the current time.

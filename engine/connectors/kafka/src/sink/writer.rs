@@ -12,6 +12,7 @@ use arrow::util::display::array_value_to_string;
 use tiderace_base::ids::Epoch;
 
 use super::committer::{Address, step};
+use super::known_topic::KnownTopic;
 use super::output_record::OutputRecord;
 use super::queue::Chunk;
 use super::sender::{Receipts, Sender};
@@ -275,6 +276,9 @@ pub struct Writer {
     plan: Arc<WritePlan>,
     session: Arc<Session>,
     target: Target,
+    known: Option<Arc<KnownTopic>>,
+    /// Whether it has written since it last checked `known`.
+    has_written: bool,
     keys: Option<PartWriter>,
     partition_keys: Option<PartWriter>,
     values: PartWriter,
@@ -286,7 +290,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(plan: &Arc<WritePlan>, session: Arc<Session>, target: Target, core: u16) -> Result<Self> {
+    pub fn new(
+        plan: &Arc<WritePlan>,
+        session: Arc<Session>,
+        target: Target,
+        known: Option<Arc<KnownTopic>>,
+        core: u16,
+    ) -> Result<Self> {
         let (mut keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
         if let Some((keys, id)) = keys.as_mut().zip(session.key_schema.earlier) {
             keys.encoder.prefer_schema(id);
@@ -296,6 +306,8 @@ impl Writer {
             plan: plan.clone(),
             session,
             target,
+            known,
+            has_written: false,
             keys,
             partition_keys: plan.partition_key.as_ref().map(PartWriter::new).transpose()?,
             values,
@@ -426,6 +438,10 @@ fn rejected(plan: &WritePlan, rows: &RecordBatch, row: usize, code: Code, messag
 
 impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+        if let Some(known) = self.known.as_ref().filter(|_| !self.has_written) {
+            known.record.note_write()?;
+            self.has_written = true;
+        }
         self.write_rows(&changes.rows, changes.kinds.as_deref())?;
         self.target.hand_over()
     }
@@ -454,6 +470,13 @@ impl SinkWriter for Writer {
                     pieces.push(address.piece());
                     step(&address.id, "prepared")?;
                 }
+            }
+        }
+        // The committer checks for an outbox. Brokers that don't answer are asked again at the next checkpoint.
+        if let Some(known) = self.known.as_ref().filter(|_| self.has_written && !matches!(self.target, Target::Outbox(..))) {
+            match known.check() {
+                Err(error) if error.code == Code::CommitMismatch => return Err(error),
+                checked => self.has_written = checked.is_err(),
             }
         }
         self.target.count_deliveries(&self.session).map(|()| pieces)

@@ -1,9 +1,11 @@
-//! A source's topics are edited, copied, deleted and unknown for a while.
+//! A job's topics are edited, copied, deleted, enlarged and unknown for a while.
 
-use rdkafka::admin::AdminOptions;
+use rdkafka::admin::{AdminOptions, NewPartitions};
 use rdkafka::producer::{BaseRecord, Producer};
 
 use super::broker::{Broker, SHARED, done};
+use super::exactly_once::{EARLIEST, ONCE};
+use super::fencing::{await_coordinators, row};
 use super::reading::TOTALS;
 use super::*;
 use crate::error::Code;
@@ -19,7 +21,12 @@ fn topics_keep_their_offsets_when_others_are_added_and_when_they_come_back() {
     let table = |topics: &str| broker.table("t (n BIGINT)", topics, &[]) + TOTALS;
     let pattern = table("list-.*").replace("'topic' =", "'topic-pattern' =");
     // Each round writes 0 and 1 to the one, and 100 and 101 to the other.
-    let rounds = [(table("list-east"), "2 1"), (table("list-east;list-west"), "8 404"), (table("list-west"), "10 605"), (pattern, "16 808")];
+    let rounds = [
+        (table("list-east"), "2 1"),
+        (table("list-east;list-west"), "8 404"),
+        (table("list-west"), "10 605"),
+        (pattern, "16 808"),
+    ];
     for (cores, (sql, expected)) in [1, 2].into_iter().cycle().zip(rounds) {
         broker.send_numbers("list-east", 2, 0..2);
         broker.send_numbers("list-west", 2, 100..102);
@@ -88,4 +95,63 @@ fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     let pipeline = kept(&table(broker, &lenient), directory.path()).start().unwrap();
     until(|| view(&pipeline) != ["5 10"] && status(&pipeline, "t").behind == Some(0));
     assert_eq!(view(&pipeline), ["6 15"]);
+}
+
+/// Each delivery of updates, with a name for its topics.
+const DELIVERIES: [(&str, &str); 3] =
+    [("once", ONCE), ("fenced", "'sink.fencing' = 'true'"), ("plain", "'sink.fencing' = 'false'")];
+
+/// Counts each number of the topic `{output}-in`.
+fn counting(broker: &Broker, output: &str, options: &[&str]) -> String {
+    broker.table("t (n BIGINT)", &format!("{output}-in"), &[EARLIEST])
+        + &broker.table("o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED)", output, options)
+        + "INSERT INTO o SELECT n, count(*) FROM t GROUP BY n;"
+}
+
+#[test]
+fn keys_stay_in_their_partitions_when_a_topic_gains_more() {
+    let broker = &*SHARED;
+    await_coordinators(broker);
+    for (name, option) in DELIVERIES {
+        let (output, directory) = (format!("gains-{name}"), tempfile::tempdir().unwrap());
+        broker.topic(&format!("{output}-in"), 1);
+        broker.topic(&output, 2);
+        for (count, partitions) in [(1, 3), (2, 5)] {
+            let pipeline = kept(&counting(broker, &output, &[option]), directory.path()).start().unwrap();
+            done(broker.admin.create_partitions([&NewPartitions::new(&output, partitions)], &AdminOptions::new())).unwrap();
+            broker.send_numbers(&format!("{output}-in"), 1, 0..20);
+            until(|| broker.latest(&output, 2) == sorted((0..20).map(|k| row(k, count))));
+            pipeline.stop().unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_accepted() {
+    let broker = &*SHARED;
+    await_coordinators(broker);
+    for (name, option) in DELIVERIES {
+        let (output, directory) = (format!("again-{name}"), tempfile::tempdir().unwrap());
+        let job = |options: &[&str]| kept(&counting(broker, &output, options), directory.path());
+        let write = |options: &[&str], k: i64| {
+            let pipeline = job(options).start().unwrap();
+            broker.send_numbers(&format!("{output}-in"), 1, k..k + 1);
+            until(|| broker.latest(&output, 1).contains(&row(k, 1)));
+            pipeline.stop().unwrap();
+        };
+        let refused_after_deletion = |options: &[&str]| {
+            delete(broker, &output);
+            broker.topic(&output, 1);
+            let error = run(job(options)).unwrap_err();
+            assert!(error.code == Code::CommitMismatch && error.message.contains(&output), "{error}");
+            error.hint.unwrap().rsplit_once("set ").unwrap().1.to_owned()
+        };
+        broker.topic(&format!("{output}-in"), 1);
+        broker.topic(&output, 1);
+        write(&[option], 1);
+        let consent = refused_after_deletion(&[option]);
+        let accepting = [option, &consent, "'sink.on-unknown-commit' = 'send-again'"];
+        write(&accepting, 2);
+        assert_ne!(refused_after_deletion(&accepting), consent);
+    }
 }

@@ -4,14 +4,13 @@ use std::path::PathBuf;
 
 use parquet::basic::Compression;
 use tiderace_base::error::Result;
-use tiderace_connect::connect::{OptionSpec, OptionType, Options, PARTIAL_COMMITS};
+use tiderace_connect::connect::{ACCEPT_LOSS, OptionSpec, OptionType, Options, PARTIAL_COMMITS};
 use tiderace_connect::format::ParquetOptions;
 
 pub(super) const SCHEMA_EVOLUTION: &str = "sink.schema-evolution";
 const FILE_SIZE: &str = "sink.rolling-policy.file-size";
 const COMPACTION: &str = "auto-compaction";
 const FENCING: &str = "sink.fencing";
-pub(super) const ACCEPT_LOSS: &str = "sink.accept-lost-checkpoint";
 const CODEC: &str = "parquet.compression";
 
 /// What [`SinkOptions::read`] reads.
@@ -63,7 +62,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Integer,
         default: None,
         required: false,
-        doc: "Lets a sink go on although the table has lost its commits up to this checkpoint (TR-3274). A later loss stops it again.",
+        doc: "Lets a sink go on although the table has lost commits. TR-3274 gives the value, which accepts only that loss.",
     },
 ];
 

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::RunCheckpoints;
+use tiderace_connect::connect::{ACCEPT_LOSS, RunCheckpoints};
 
 use super::declared::Declared;
-use super::options::ACCEPT_LOSS;
 use crate::table::Snapshot;
 
 /// In [`RunCheckpoints::folder`].
@@ -60,7 +59,8 @@ impl TableRecord {
         if found >= confirmed || marker.is_none() && snapshot.property(MARKER_RETENTION).is_some() {
             return Ok(());
         }
-        let message = format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
+        let message =
+            format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
         if declared.options.accepted_loss != Some(confirmed) {
             return Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
                 "restore the table's newest version, or fill a new table with a new checkpoint directory; to go on without those \

@@ -10,6 +10,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{HeldPieces, RunCheckpoints};
 
 use super::block::Target;
+use super::known_table::KnownTable;
 use super::ledger::Ledger;
 use super::ordered;
 use super::refusals::Refusals;
@@ -27,6 +28,7 @@ pub struct Member {
     pub ledger: Ledger,
     pub refusals: Refusals,
     pub stamps: Option<Stamps>,
+    pub known: Option<Arc<KnownTable>>,
     /// See [`ordered::may_stage`].
     pub may_stage: bool,
     /// The job's unique name and its checkpoint directory.
@@ -51,7 +53,7 @@ impl Member {
         checkpoints: &RunCheckpoints,
         ledger: Ledger,
         refusals: Refusals,
-        stamps: Option<Stamps>,
+        (stamps, known): (Option<Stamps>, Option<Arc<KnownTable>>),
     ) -> PgResult<Arc<Self>> {
         let table = &target.table;
         let parents = connection.rows::<1>(&format!(
@@ -64,6 +66,7 @@ impl Member {
             ledger,
             refusals,
             stamps,
+            known,
             may_stage: ordered::may_stage(connection, table)?,
             job: (checkpoints.job.clone(), checkpoints.folder.parent().map(PathBuf::from)),
             target: target.clone(),

@@ -4,9 +4,11 @@ mod block;
 mod columns;
 mod fence;
 mod group;
+mod known_table;
 mod ledger;
 mod lookup;
 mod ordered;
+mod receipts;
 mod refusals;
 mod sink;
 mod source;
@@ -15,7 +17,7 @@ mod url;
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
-use tiderace_connect::connect::{ConnectorSpec, OptionSpec, PARTIAL_COMMITS, TableSpec};
+use tiderace_connect::connect::{ACCEPT_LOSS, ConnectorSpec, OptionSpec, PARTIAL_COMMITS, TableSpec};
 
 use crate::server::Server;
 use crate::{check_refused, optional, refused, required, values};
@@ -75,6 +77,12 @@ const OPTIONS: &[OptionSpec] = &[
         "With at-least-once delivery and a primary key, reject late writes of earlier runs, by a row in `tiderace_fences`. With either guarantee, refuse to go back to a state that is older than the table's updates.",
     ),
     optional(
+        ACCEPT_LOSS,
+        Text,
+        "",
+        "Lets a sink go on although its table was created again, or has lost at-least-once commits. TR-3274 gives the value, which accepts only that loss.",
+    ),
+    optional(
         refusals::DEAD_LETTER_TABLE,
         Text,
         "",
@@ -107,6 +115,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     "driver",
     "connection.max-retry-timeout",
     "sink.max-retries",
+    ACCEPT_LOSS,
     PARTIAL_COMMITS,
     FENCING,
     refusals::DEAD_LETTER_TABLE,

@@ -11,16 +11,18 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{
-    ChangelogMode, Changes, ConnectorStatus, CoreInit, JobRun, Ring, RowKind, RunCheckpoints, Sink, SinkRef, SinkWriter,
-    TableSpec, parse_duration,
+    ACCEPT_LOSS, ChangelogMode, Changes, ConnectorStatus, CoreInit, JobRun, KnownTarget, Ring, RowKind, RunCheckpoints, Sink,
+    SinkRef, SinkWriter, TableSpec, parse_duration,
 };
 
 use super::block::{Block, Target};
 use super::columns::{Columns, Conversion};
 use super::fence::Fence;
 use super::group::Member;
+use super::known_table::KnownTable;
 use super::ledger::{self, BEGIN, Ledger, Load, LoadSet, commit_table};
 use super::ordered::{self, Stages};
+use super::receipts::Receipts;
 use super::refusals::{Refusals, advised};
 use super::stamps::Stamps;
 use crate::connection::Connection;
@@ -41,7 +43,9 @@ pub struct Settings {
     is_exactly_once: Option<bool>,
     commit_table: Option<String>,
     pub allows_partial_commits: bool,
-    is_fenced: bool,
+    /// `sink.fencing`; without it the sink needs no `tiderace_writes`.
+    keeps_records: bool,
+    accepted_loss: Option<String>,
     flush_rows: u64,
     flush_interval: Duration,
     retries_max: u64,
@@ -53,6 +57,10 @@ pub struct Settings {
 }
 
 impl Settings {
+    fn is_fenced(&self) -> bool {
+        self.keeps_records && !self.key.is_empty()
+    }
+
     fn connect(&self, stop: &Stop) -> PgResult<Connection> {
         Ok(Connection::open(&self.server, stop)?.reporting_to(&self.waiting))
     }
@@ -89,7 +97,8 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         key: spec.primary_key.clone(),
         commit_table: if is_exactly_once == Some(false) { None } else { options.text("sink.commit-table").map(str::to_owned) },
         allows_partial_commits: options.bool(super::PARTIAL_COMMITS)?.unwrap_or(false),
-        is_fenced: options.bool(super::FENCING)?.unwrap_or(true) && !spec.primary_key.is_empty(),
+        keeps_records: options.bool(super::FENCING)?.unwrap_or(true),
+        accepted_loss: options.text(ACCEPT_LOSS).map(str::to_owned),
         flush_rows: flush_rows.filter(|rows| *rows > 0).unwrap_or(u64::MAX),
         flush_interval: flush_interval.map_or(Duration::from_secs(1), |time| if time.is_zero() { Duration::MAX } else { time }),
         retries_max: options.integer("sink.max-retries")?.unwrap_or(u64::MAX),
@@ -147,12 +156,13 @@ struct Run {
     is_new_target: bool,
     /// `None` if the sink needs none, or the role may not keep them.
     stamps: Option<Stamps>,
+    known: Option<Arc<KnownTable>>,
     role: Role,
     link: Link,
 }
 
 enum Role {
-    AtLeastOnce(Option<Fence>),
+    AtLeastOnce(Option<Fence>, Option<Arc<Receipts>>),
     /// Worker 0 of several, until it learns the run's number.
     Unclaimed(RunCheckpoints),
     Publisher(Arc<Member>),
@@ -194,8 +204,8 @@ impl JdbcSink {
     fn become_publisher(&self, run: &mut Run, checkpoints: &RunCheckpoints, number: Option<u64>) -> PgResult<()> {
         let mut connection = run.link.connection.take().map_or_else(|| self.settings.connect(&run.link.stop), Ok)?;
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number, run.is_new_target)?;
-        let (refusals, stamps) = (run.refusals.clone(), run.stamps.clone());
-        let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, stamps)?;
+        let (refusals, guards) = (run.refusals.clone(), (run.stamps.clone(), run.known.clone()));
+        let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, guards)?;
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&member);
         (run.role, run.link.connection) = (Role::Publisher(member), Some(connection));
         Ok(())
@@ -208,7 +218,7 @@ impl JdbcSink {
         let columns = Columns::read(&mut connection, &settings.table, &settings.schema, &settings.key)?;
         let target = columns.target();
         let checkpoints = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false));
-        let history = run.write_history().filter(|_| settings.is_fenced);
+        let history = run.write_history().filter(|_| settings.is_fenced());
         let check = |connection: &mut Connection| -> PgResult<()> {
             let Some(history) = history else { return Ok(()) };
             if let Some(RunCheckpoints { job, version, .. }) = checkpoints {
@@ -224,7 +234,7 @@ impl JdbcSink {
         check(&mut connection)?;
         let unfenced = |refusal| run.report_unfenced(refusal, checkpoints.is_some());
         // Before any write, as a transaction of an earlier run may hold locks.
-        let fence = match run.generation().filter(|_| settings.is_fenced) {
+        let fence = match run.generation().filter(|_| settings.is_fenced()) {
             // A sink that has changed to exactly-once delivery still fences its earlier runs.
             Some(generation) if checkpoints.is_none() || Fence::was_claimed(&mut connection, &target.table, generation)? => {
                 Fence::claim(&mut connection, &target.table, generation, &stop, &unfenced)?
@@ -244,15 +254,24 @@ impl JdbcSink {
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
+        let accepted = settings.accepted_loss.as_deref();
+        // Only the workers that write keep their record up to date.
+        let is_writing = checkpoints.is_none() || run.worker() == 0;
+        let known =
+            if is_writing { KnownTable::open(&mut connection, &target.table, run, accepted)?.map(Arc::new) } else { None };
         let role = match checkpoints {
-            None => Role::AtLeastOnce(fence),
+            None if settings.keeps_records => {
+                Role::AtLeastOnce(fence, Receipts::open(&mut connection, &target.table, run, accepted)?.map(Arc::new))
+            }
+            None => Role::AtLeastOnce(fence, None),
             Some(checkpoints) if run.worker() == 0 => Role::Unclaimed(checkpoints.clone()),
             Some(_) => Role::Idle,
         };
         let is_ordered = ordered::is_needed(&mut connection, &target)?;
         let link =
             Link { settings: settings.clone(), stop, connection: matches!(role, Role::Unclaimed(_)).then_some(connection) };
-        let mut started = Run { target, columns, refusals, is_ordered, is_new_target: run.is_new_target(), stamps, role, link };
+        let mut started =
+            Run { target, columns, refusals, is_ordered, is_new_target: run.is_new_target(), stamps, known, role, link };
         if let Some(checkpoints) = checkpoints.filter(|_| run.workers() == 1) {
             self.become_publisher(&mut started, checkpoints, None)?;
         }
@@ -334,6 +353,9 @@ impl Sink for JdbcSink {
                 return Ok(());
             }
             let refused = link.persist(|connection| {
+                for (member, _) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()) {
+                    member.known.as_ref().map_or(Ok(()), |known| known.before_write(connection))?;
+                }
                 let mut sets = Vec::new();
                 for linked in &group {
                     let is_ordered = match &linked[..] {
@@ -387,6 +409,10 @@ impl Sink for JdbcSink {
         found.map_err(|fault| fault.diagnose(&settings.server, Code::SinkUnavailable))
     }
 
+    fn shared_files(&self) -> &[&str] {
+        &[KnownTarget::FILE]
+    }
+
     fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
         if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
             return Ok(());
@@ -426,9 +452,11 @@ impl Sink for JdbcSink {
         let writer = self.with_run(|run| {
             let outlet = match &run.role {
                 Role::Publisher(member) => Outlet::Outbox(member.ledger.outbox.writer()),
-                Role::AtLeastOnce(fence) => {
+                Role::AtLeastOnce(fence, receipts) => {
                     let link = Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None };
-                    Outlet::Server(link, fence.clone(), run.stamps.clone())
+                    let (fence, receipts, stamps, known) =
+                        (fence.clone(), receipts.clone(), run.stamps.clone(), run.known.clone());
+                    Outlet::Server(link, Box::new(Guards { core: init.core.0.into(), fence, receipts, stamps, known }))
                 }
                 Role::Unclaimed(_) | Role::Idle => Outlet::None,
             };
@@ -452,9 +480,37 @@ impl Sink for JdbcSink {
 
 enum Outlet {
     Outbox(OutboxWriter),
-    Server(Link, Option<Fence>, Option<Stamps>),
+    Server(Link, Box<Guards>),
     /// Another worker publishes.
     None,
+}
+
+/// What an at-least-once writer checks and records with each transaction.
+struct Guards {
+    core: i64,
+    fence: Option<Fence>,
+    receipts: Option<Arc<Receipts>>,
+    stamps: Option<Stamps>,
+    known: Option<Arc<KnownTable>>,
+}
+
+impl Guards {
+    fn begin(&self, connection: &mut Connection) -> PgResult<()> {
+        self.known.as_ref().map_or(Ok(()), |known| known.before_write(connection))?;
+        self.stamps.as_ref().map_or(Ok(()), |stamps| stamps.store(connection))?;
+        match &self.fence {
+            Some(fence) => fence.begin(connection)?,
+            None => connection.execute(BEGIN)?,
+        }
+        self.receipts.as_ref().map_or(Ok(()), |receipts| receipts.check(connection))
+    }
+
+    fn commit(&self, connection: &mut Connection) -> PgResult<()> {
+        match &self.receipts {
+            Some(receipts) => receipts.commit(connection, self.core),
+            None => connection.execute("COMMIT"),
+        }
+    }
 }
 
 struct Writer {
@@ -477,13 +533,9 @@ impl Writer {
         match &mut self.outlet {
             // An empty record for each further row: the outbox's record count is reported as the number of unsent rows.
             Outlet::Outbox(outbox) => outbox.append(&[&bytes]).and_then(|()| (1..rows).try_for_each(|_| outbox.append(&[]))),
-            Outlet::Server(link, fence, stamps) => {
+            Outlet::Server(link, guards) => {
                 let refused = link.persist(|connection| {
-                    stamps.as_ref().map_or(Ok(()), |stamps| stamps.store(connection))?;
-                    match fence.as_ref() {
-                        Some(fence) => fence.begin(connection)?,
-                        None => connection.execute(BEGIN)?,
-                    }
+                    guards.begin(connection)?;
                     let refused = if self.is_ordered {
                         let mut stages = Stages::default();
                         stages.add(connection, 0, &self.refusals, &bytes)?;
@@ -491,7 +543,7 @@ impl Writer {
                     } else {
                         self.refusals.apply(connection, &bytes)?
                     };
-                    connection.execute("COMMIT").map(|()| refused)
+                    guards.commit(connection).map(|()| refused)
                 })?;
                 self.settings.note_sent(rows, refused);
                 Ok(())
@@ -534,7 +586,10 @@ impl SinkWriter for Writer {
         self.flush()?;
         match &mut self.outlet {
             Outlet::Outbox(outbox) => outbox.prepare(),
-            Outlet::Server(..) | Outlet::None => Ok(Vec::new()),
+            Outlet::Server(_, guards) => {
+                guards.receipts.as_ref().map_or(Ok(()), |receipts| receipts.store()).map(|()| Vec::new())
+            }
+            Outlet::None => Ok(Vec::new()),
         }
     }
 

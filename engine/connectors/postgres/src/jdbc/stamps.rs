@@ -11,8 +11,8 @@ use super::ledger::BEGIN;
 use crate::connection::{Connection, literal};
 use crate::fault::{Fault, PgResult};
 
-const TABLE: &str = "tiderace_writes";
-const COLUMNS: &str = "job text, target text, worker bigint, stamp bigint[] NOT NULL, PRIMARY KEY (job, target, worker)";
+pub const TABLE: &str = "tiderace_writes";
+pub const COLUMNS: &str = "job text, target text, worker bigint, stamp bigint[] NOT NULL, PRIMARY KEY (job, target, worker)";
 
 /// One writer's access to its worker's row.
 #[derive(Clone, Debug)]
@@ -90,6 +90,6 @@ impl Stamps {
     }
 }
 
-fn may_have_rows(connection: &mut Connection, target: &str) -> PgResult<bool> {
+pub fn may_have_rows(connection: &mut Connection, target: &str) -> PgResult<bool> {
     Ok(!may_read(connection, target)? || connection.value::<bool>(&format!("SELECT (EXISTS (SELECT FROM {target}))::text"))?)
 }

@@ -7,6 +7,7 @@ mod fence;
 mod group;
 mod hand_over;
 mod login;
+mod losses;
 mod oracle;
 #[path = "../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;

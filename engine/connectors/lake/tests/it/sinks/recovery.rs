@@ -125,7 +125,7 @@ fn a_table_that_has_lost_commits_stops_the_job_until_that_loss_is_accepted() {
         let refusal = append(&lake, 3).unwrap_err();
         assert!(refusal.code == Code::CommitMismatch && refusal.message.contains("has lost rows"), "{refusal}");
 
-        let accepting = lake.with("sink.accept-lost-checkpoint", refusal.hint.unwrap().rsplit('\'').nth(1).unwrap());
+        let accepting = lake.with("sink.accept-loss", refusal.hint.unwrap().rsplit('\'').nth(1).unwrap());
         append(&accepting, 3).unwrap();
         assert_eq!(read_numbers(&lake), [1, 3]);
         copy(&backup, &lake.root());

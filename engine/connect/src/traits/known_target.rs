@@ -1,0 +1,111 @@
+//! Notices that the target of a sink's updates was replaced by another of the same name. A job writes a key only when it changes,
+//! so the new one would lack all other keys for good.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use crate::connect::JobRun;
+use crate::error::{Code, Diagnostic, Result};
+use crate::table_files;
+
+/// The option that accepts one loss in a sink's target. Its value names that loss, so a later one stops the job again.
+pub const ACCEPT_LOSS: &str = "sink.accept-loss";
+
+/// What a target's server says of it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TargetIdentity {
+    /// Changes when the target is created again. Empty if the server has no IDs.
+    pub id: String,
+    /// Changes when all that the server holds is copied to another.
+    pub server: String,
+    /// How many partitions the keys are spread over; 0 if the server places them.
+    pub partitions: i32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    name: String,
+    identity: TargetIdentity,
+    is_written: bool,
+}
+
+/// What one worker's volume knows of a target.
+#[derive(Debug)]
+pub struct KnownTarget {
+    folder: PathBuf,
+    accepted: Option<String>,
+    record: Mutex<Record>,
+}
+
+impl KnownTarget {
+    /// In the table's folder beside the checkpoints.
+    pub const FILE: &str = "target-1.json";
+
+    /// Loads the record of the target `name`, which is now `found`; [`Self::check`] compares them. `accepted` is the value of
+    /// [`ACCEPT_LOSS`]. `None` unless the job has checkpoints and updates rows.
+    pub fn load(run: &JobRun, name: &str, found: &TargetIdentity, accepted: Option<&str>) -> Result<Option<Self>> {
+        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| run.has_updates()) else { return Ok(None) };
+        let mut files = table_files::read_in_revisions(&checkpoints.folder, Self::FILE)?;
+        files.extend(table_files::read(&checkpoints.folder, Self::FILE)?);
+        let mut records = files.iter().filter_map(|text| serde_json::from_str::<Record>(text).ok());
+        // A job without state writes all its rows again.
+        let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
+        let record = earlier.unwrap_or_else(|| Record { name: name.to_owned(), identity: found.clone(), is_written: false });
+        let this = Self { folder: checkpoints.folder.clone(), accepted: accepted.map(str::to_owned), record: record.into() };
+        this.store(&this.record())?;
+        Ok(Some(this))
+    }
+
+    /// Fails with TR-3274 if `found` has replaced the target that the job has written to. One that has moved to another server
+    /// with its rows is accepted.
+    pub fn check<E: From<Diagnostic>>(
+        &self,
+        found: &TargetIdentity,
+        has_rows: impl FnOnce() -> Result<bool, E>,
+    ) -> Result<(), E> {
+        let mut record = self.record();
+        let (name, known) = (&record.name, &record.identity);
+        if found.id == known.id || found.id.is_empty() {
+            return Ok(());
+        }
+        let is_moved = known.id.is_empty() || found.server != known.server && has_rows()?;
+        if record.is_written && !is_moved {
+            let message = format!("{name} was deleted and created again, so it may lack the rows that the job has written");
+            if self.accepted.as_ref() != Some(&found.id) {
+                let hint = format!(
+                    "fill it again with a new checkpoint directory; if it has those rows, or to go on without them, set \
+                     '{ACCEPT_LOSS}' = '{}'",
+                    found.id
+                );
+                return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
+            }
+            tracing::warn!(code = %Code::CommitMismatch, "{message}");
+        }
+        let partitions = if is_moved { known.partitions.min(found.partitions) } else { found.partitions };
+        record.identity = TargetIdentity { partitions, ..found.clone() };
+        Ok(self.store(&record)?)
+    }
+
+    /// Call it before rows are written.
+    pub fn note_write(&self) -> Result<()> {
+        let mut record = self.record();
+        if std::mem::replace(&mut record.is_written, true) { Ok(()) } else { self.store(&record) }
+    }
+
+    /// How many partitions the target had at the job's first start.
+    #[must_use]
+    pub fn partitions(&self) -> i32 {
+        self.record().identity.partitions
+    }
+
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn store(&self, record: &Record) -> Result<()> {
+        let text = serde_json::to_string(record).map_err(|error| Diagnostic::internal(error.to_string()))?;
+        table_files::write(&self.folder, Self::FILE, &text)
+    }
+}

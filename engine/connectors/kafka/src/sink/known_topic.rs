@@ -1,0 +1,54 @@
+//! Notices that a topic of updates was created again, and keeps each key in its partition when the topic gains more.
+
+use std::sync::Arc;
+
+use rdkafka::consumer::Consumer;
+
+use super::Session;
+use super::committer::Address;
+use super::witness::Witness;
+use crate::client::{Client, REQUEST, at_start, unknown_topic};
+use crate::connect::{KnownTarget, TargetIdentity};
+use crate::error::{Code, Result};
+use crate::ffi;
+
+pub struct KnownTopic {
+    pub record: KnownTarget,
+    session: Arc<Session>,
+    address: Address,
+    client: Arc<Client>,
+}
+
+impl KnownTopic {
+    /// Checks the topic at the start of a run. `None` unless the job has checkpoints and updates rows.
+    pub fn open(session: &Arc<Session>, address: Address, accepted: Option<&str>) -> Result<Option<Arc<Self>>> {
+        let (run, topic) = (&session.run, address.topic.clone());
+        if !run.has_updates() {
+            return Ok(None);
+        }
+        let client = Client::without_group(&session.login, run)?;
+        let found = at_start(run, || identify(&client, session, &topic))?;
+        let Some(record) = KnownTarget::load(run, &format!("topic '{topic}'"), &found, accepted)? else { return Ok(None) };
+        let this = Self { record, session: session.clone(), address, client };
+        at_start(run, || this.compare(&found))?;
+        session.key_partitions.get_or_init(|| (topic, this.record.partitions()));
+        Ok(Some(Arc::new(this)))
+    }
+
+    /// Asks the brokers.
+    pub fn check(&self) -> Result<()> {
+        self.compare(&identify(&self.client, &self.session, &self.address.topic)?)
+    }
+
+    fn compare(&self, found: &TargetIdentity) -> Result<()> {
+        self.record.check(found, || Witness::new(&self.session, &self.address).has_records())
+    }
+}
+
+fn identify(client: &Arc<Client>, session: &Session, topic: &str) -> Result<TargetIdentity> {
+    let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
+    let found = ffi::describe(client, &[topic.to_owned()], REQUEST).map_err(failed)?.pop();
+    let ffi::Topic { id, partitions, .. } = found.ok_or_else(|| unknown_topic(topic, &session.login))?;
+    let server = client.consumer.client().fetch_cluster_id(REQUEST).unwrap_or_default();
+    Ok(TargetIdentity { id, server, partitions: partitions.max(1) })
+}
