@@ -95,7 +95,7 @@ impl TimeRules {
                 call.params.args = justified(call.params.args, schema)?;
                 Ok(Transformed::yes(Expr::AggregateFunction(call)))
             }
-            Expr::SimilarTo(like) => similar_to(like),
+            Expr::SimilarTo(like) => similar_to(like, schema),
             Expr::BinaryExpr(binary) if !self.zone.is_utc() && matches!(binary.op, Operator::Plus | Operator::Minus) => {
                 self.moved(binary, schema)
             }
