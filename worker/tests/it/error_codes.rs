@@ -108,6 +108,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::UnsupportedSetting, Plan("SET 'engine.tik' = '1 s'; SELECT id FROM t")),
     (Code::SettingWithoutEffect, Elsewhere("worker/tests/it/flink_scripts.rs", "TR-1527")),
     (Code::ReadsOwnOutput, Elsewhere("worker/tests/it/flink_scripts.rs", "TR-1528")),
+    (Code::ChangedMeaning, Elsewhere("engine/tests/it/expressions/corrections.rs", "Code::ChangedMeaning")),
     (Code::InvalidFunction, Plan("CREATE FUNCTION countdown(n INT) RETURNS INT RETURN countdown(n - 1)")),
     (
         Code::FunctionFailed,
@@ -250,6 +251,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::SavepointFailed, Cli(&["savepoint", "no-such-job", "sp"], "")),
     (Code::OutputRepeats, Elsewhere("worker/tests/it/savepoints.rs", "fn a_restore_that_would_repeat_output_needs_consent")),
     (Code::CheckpointsInUse, Elsewhere("worker/tests/it/workers/orders/identity.rs", "TR-4013")),
+    (Code::CheckpointStoreUnavailable, Elsewhere("engine/runtime/src/checkpoint/remote/bucket.rs", "an_outage_has_its_own_code")),
     (Code::RunInterrupted, Elsewhere("worker/tests/it/workers/local.rs", "a_worker_that_keeps_dying_ends_the_job")),
     (Code::PeerMismatch, Elsewhere("worker/tests/it/workers/serve.rs", "a_worker_with_another_plan_is_refused")),
     (Code::BadFrame, Elsewhere("engine/tests/it/workers.rs", "Code::BadFrame")),

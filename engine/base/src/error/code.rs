@@ -84,6 +84,7 @@ codes! {
     EarlierPlanVersion = 1526, User, "Job uses an earlier plan version";
     SettingWithoutEffect = 1527, User, "Flink setting has no effect";
     ReadsOwnOutput = 1528, User, "Job reads a table that it writes";
+    ChangedMeaning = 1529, User, "Statement had another meaning in an earlier plan version";
     InvalidTimeJoin = 1540, User, "Invalid ASOF, temporal or lookup join";
     // --- rows at run time
     RowExpression = 2000, User, "Expression failed on a row";
@@ -156,6 +157,7 @@ codes! {
     SavepointFailed = 4011, Retryable, "Cannot write or read the savepoint";
     OutputRepeats = 4012, User, "Restore would repeat output";
     CheckpointsInUse = 4013, User, "Checkpoint directory belongs to another job";
+    CheckpointStoreUnavailable = 4014, Retryable, "Checkpoint store is unavailable";
     // --- several workers
     RunInterrupted = 5000, Retryable, "Run interrupted by another worker";
     PeerMismatch = 5001, User, "Worker belongs to another job, build or plan";

@@ -7,6 +7,18 @@ use object_store::client::HttpError;
 
 use crate::error::{Code, Diagnostic};
 
+/// Errors that pass, whatever their status, besides the many kinds of throttling.
+const TRANSIENT_CODES: &[&str] = &[
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "InternalError",
+    "RequestLimitExceeded",
+    "RequestTimeTooSkewed",
+    "RequestTimeout",
+    "SlowDown",
+    "TooManyRequestsException",
+];
+
 /// What a caller can do about a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -67,7 +79,7 @@ pub(super) fn classify(error: &object_store::Error) -> (Kind, String) {
     use object_store::Error::{InvalidPath, NotFound, Precondition};
     // The library exposes a response's status and body only in its message.
     let text = error.to_string();
-    let after = |mark: &str| text.split_once(mark)?.1.split(|c: char| !c.is_ascii_alphanumeric()).next();
+    let after = |mark: &str| text.split_once(mark)?.1.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').next();
     let (status, code) = (after("status code: ").and_then(|digits| digits.parse::<u16>().ok()), after("<Code>"));
     let kind = match (error, status, code) {
         (InvalidPath { source }, ..) => return (Kind::InvalidKey, source.to_string().replace(char::is_control, "?")),
@@ -77,8 +89,8 @@ pub(super) fn classify(error: &object_store::Error) -> (Kind, String) {
         (Precondition { .. }, ..) | (_, Some(416), _) => {
             return (Kind::Replaced, "the object was replaced after it was listed".to_owned());
         }
-        (.., Some("RequestTimeout" | "InternalError" | "SlowDown" | "Throttling" | "IDPCommunicationError"))
-        | (_, Some(408 | 409 | 429 | 500 | 502..), _) => Kind::Transient,
+        (.., Some(code)) if code.contains("Throttl") || TRANSIENT_CODES.contains(&code) => Kind::Transient,
+        (_, Some(408 | 409 | 429 | 500 | 502..), _) => Kind::Transient,
         (.., Some("AuthorizationHeaderMalformed" | "IllegalLocationConstraintException")) => Kind::WrongRegion,
         (.., Some("ExpiredToken" | "InvalidToken")) | (_, Some(401 | 403), _) => Kind::Denied,
         (_, None, None) => return without_response(error),
@@ -99,5 +111,24 @@ fn without_response(error: &(dyn Error + 'static)) -> (Kind, String) {
     match cause.to_string() {
         text if text.contains("redirect without LOCATION") => (Kind::WrongRegion, "the bucket is in another region".to_owned()),
         text => (kind, text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_that_pass_are_known_by_their_code() {
+        for (status, code, kind) in [
+            (400, "KMS.ThrottlingException", Kind::Transient),
+            (400, "IncompleteBody", Kind::Transient),
+            (403, "RequestTimeTooSkewed", Kind::Transient),
+            (400, "InvalidArgument", Kind::Other),
+            (403, "AccessDenied", Kind::Denied),
+        ] {
+            let source = format!("non-2xx status code: {status} Error: <Code>{code}</Code>").into();
+            assert_eq!(classify(&object_store::Error::Generic { store: "S3", source }).0, kind, "{code}");
+        }
     }
 }

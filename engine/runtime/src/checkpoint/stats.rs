@@ -62,7 +62,7 @@ pub(crate) struct CheckpointMeter {
     longest_pause_us: AtomicU64,
     /// The same since the last completed checkpoint.
     recent_pause_us: AtomicU64,
-    pub(super) outage: Outage,
+    pub(crate) outage: Outage,
 }
 
 #[derive(Debug, Default)]

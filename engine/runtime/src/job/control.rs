@@ -107,6 +107,7 @@ impl Control {
     /// Ends all threads at once, whatever they are working on.
     pub fn abort(&self) {
         self.aborted.store(true, Ordering::Release);
+        self.checkpoints.outage.give_up();
         self.wake_all();
     }
 

@@ -11,6 +11,17 @@ use crate::device::FileName;
 /// The client keeps a response's status and body only in its message.
 const STATUS_PREFIX: &str = "non-2xx status code: ";
 
+/// Errors that pass, whatever their status, besides the many kinds of throttling.
+const TRANSIENT_CODES: &[&str] = &[
+    "IncompleteBody",
+    "InternalError",
+    "NoSuchUpload",
+    "RequestLimitExceeded",
+    "RequestTimeTooSkewed",
+    "RequestTimeout",
+    "SlowDown",
+];
+
 /// The error of a request about one file.
 pub(super) fn of_file(verb: &str, file: &FileName, error: &object_store::Error) -> CheckpointStoreError {
     match error {
@@ -30,7 +41,7 @@ pub(super) fn of_request(what: String, error: &object_store::Error) -> Checkpoin
         (_, Some("NoSuchBucket")) => {
             return CheckpointStoreError::Invalid { what, because: "the bucket does not exist".to_owned() };
         }
-        (_, Some(code @ ("RequestTimeout" | "InternalError" | "SlowDown" | "NoSuchUpload"))) => {
+        (_, Some(code)) if code.contains("Throttl") || TRANSIENT_CODES.contains(&code) => {
             (format!("the service answered {code}"), true)
         }
         (Some(status), code) => {
@@ -51,5 +62,5 @@ pub(super) fn of_request(what: String, error: &object_store::Error) -> Checkpoin
 /// The code in an S3 error response.
 fn error_code(text: &str) -> Option<&str> {
     let code = text.split_once("<Code>")?.1.split_once("</Code>")?.0;
-    code.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(code)
+    code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.').then_some(code)
 }

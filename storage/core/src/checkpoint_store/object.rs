@@ -27,6 +27,11 @@ const CLIENT_RETRIES_MAX: usize = 3;
 const CLIENT_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The time for one request with its body, unless `AWS_TIMEOUT` is set.
 const REQUEST_TIMEOUT: &str = "120s";
+/// A request is sent again after this time, plus that of its bytes at [`SLOW_BYTES_PER_SECOND`]; then after twice that, and so on.
+const FIRST_RESEND: Duration = Duration::from_secs(5);
+const SLOW_BYTES_PER_SECOND: usize = 256 << 10;
+/// A longer wait is left to the client's own timeout.
+const RESEND_MAX: Duration = Duration::from_secs(30);
 const RUNTIME_THREADS: usize = 2;
 
 /// The client needs Tokio, which callers may not have.
@@ -41,6 +46,21 @@ pub(super) fn spawn<T: Send + 'static>(
     let failed = |because| CheckpointStoreError::Failed { what: "run a request".to_owned(), because, is_transient: false };
     let task = RUNTIME.as_ref().map(|runtime| runtime.spawn(work)).map_err(ToString::to_string);
     async move { task.map_err(failed)?.await.map_err(|error| failed(error.to_string())) }.boxed()
+}
+
+/// Repeats a request with a body of `bytes` that gets no answer. A checkpoint would otherwise wait for the whole timeout.
+pub(super) async fn answered<T, F: Future<Output = T>>(bytes: usize, request: impl Fn() -> F) -> T {
+    resent_after(FIRST_RESEND + Duration::from_secs((bytes / SLOW_BYTES_PER_SECOND) as u64), request).await
+}
+
+async fn resent_after<T, F: Future<Output = T>>(mut limit: Duration, request: impl Fn() -> F) -> T {
+    while limit <= RESEND_MAX {
+        if let Ok(answer) = tokio::time::timeout(limit, request()).await {
+            return answer;
+        }
+        limit *= 2;
+    }
+    request().await
 }
 
 /// Objects below one prefix of a bucket. The service must support conditional writes (`If-None-Match: *`); see
@@ -126,17 +146,13 @@ impl ObjectCheckpointStore {
 
     /// Removes files, up to a thousand with one request. Missing ones are ignored.
     pub async fn remove_all(&self, files: &[FileName]) -> Result<(), CheckpointStoreError> {
-        let paths: Vec<_> = files.iter().map(|file| Ok(self.path(file))).collect();
+        let paths: Vec<_> = files.iter().map(|file| self.path(file)).collect();
         let (store, what) = (self.store.clone(), format!("remove files in '{}'", self.prefix));
         let remove = async move {
-            let mut removed = store.delete_stream(futures::stream::iter(paths).boxed());
-            while let Some(result) = removed.next().await {
-                match result {
-                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(failure::of_request(what, &error)),
-                }
-            }
-            Ok(())
+            let request = || store.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed()).collect::<Vec<_>>();
+            let errors = answered(0, request).await.into_iter().filter_map(Result::err);
+            let mut errors = errors.filter(|error| !matches!(error, object_store::Error::NotFound { .. }));
+            errors.next().map_or(Ok(()), |error| Err(failure::of_request(what, &error)))
         };
         spawn(remove).await?
     }
@@ -147,7 +163,10 @@ impl ObjectCheckpointStore {
 
     async fn list_level(&self) -> Result<ListResult, CheckpointStoreError> {
         let (store, prefix, what) = (self.store.clone(), self.prefix.clone(), format!("list '{}'", self.prefix));
-        let listed = spawn(async move { store.list_with_delimiter(Some(&prefix).filter(|p| !p.as_ref().is_empty())).await });
+        let listed =
+            spawn(
+                async move { answered(0, || store.list_with_delimiter(Some(&prefix).filter(|p| !p.as_ref().is_empty()))).await },
+            );
         match listed.await? {
             Ok(found) if found.objects.len() <= LISTED_MAX => Ok(found),
             Ok(_) => {
@@ -159,8 +178,9 @@ impl ObjectCheckpointStore {
 
     async fn create_file(self, file: FileName, data: Bytes) -> Result<Created, CheckpointStoreError> {
         check_size(&file, data.len() as u64, STORED_FILE_BYTES_MAX)?;
+        let path = self.path(&file);
         for conflicts in 1..=CONFLICTS_MAX {
-            match self.store.put_opts(&self.path(&file), data.clone().into(), PutMode::Create.into()).await {
+            match answered(data.len(), || self.store.put_opts(&path, data.clone().into(), PutMode::Create.into())).await {
                 Ok(_) => return Ok(Created::Now),
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {}
                 Err(e) => return Err(failure::of_file("create", &file, &e)),
@@ -180,7 +200,8 @@ impl ObjectCheckpointStore {
 
     async fn read_file(self, file: FileName, limit_bytes: u64) -> Result<Bytes, CheckpointStoreError> {
         let failed = |error| failure::of_file("read", &file, &error);
-        let found = self.store.get_opts(&self.path(&file), GetOptions::default()).await.map_err(failed)?;
+        let path = self.path(&file);
+        let found = answered(0, || self.store.get_opts(&path, GetOptions::default())).await.map_err(failed)?;
         check_size(&file, found.meta.size, limit_bytes)?;
         found.bytes().await.map_err(failed)
     }
@@ -191,7 +212,10 @@ impl ObjectCheckpointStore {
             return self.store.head(&path).await.map(|_| Bytes::new()).map_err(failed);
         }
         let range = Some(GetRange::Bounded(offset..offset.saturating_add(len as u64)));
-        match self.store.get_opts(&path, GetOptions { range, ..GetOptions::default() }).await.map_err(failed) {
+        match answered(0, || self.store.get_opts(&path, GetOptions { range: range.clone(), ..GetOptions::default() }))
+            .await
+            .map_err(failed)
+        {
             Ok(found) => found.bytes().await.map_err(failed),
             // Stores differ in how they refuse a range that begins past the end.
             Err(error @ CheckpointStoreError::Failed { is_transient: false, .. }) => match self.store.head(&path).await {
@@ -239,5 +263,24 @@ impl CheckpointStore for ObjectCheckpointStore {
 
     fn remove<'a>(&'a self, file: &'a FileName) -> BoxFuture<'a, Result<(), CheckpointStoreError>> {
         self.remove_all(std::slice::from_ref(file)).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_without_an_answer_is_sent_again() {
+        let attempts = Cell::new(0);
+        let request = || async {
+            if attempts.replace(attempts.get() + 1) < 2 {
+                std::future::pending::<()>().await;
+            }
+            attempts.get()
+        };
+        assert_eq!(resent_after(Duration::from_millis(1), request).await, 3);
     }
 }

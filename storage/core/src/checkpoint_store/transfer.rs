@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use futures::executor::block_on;
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 
-use super::object::spawn;
+use super::object::{answered, spawn};
 use super::{CheckpointStore, CheckpointStoreError, ObjectCheckpointStore, failure};
 use crate::device::FileName;
 
@@ -25,7 +25,8 @@ impl ObjectCheckpointStore {
         let failed = |error| failure::of_file("upload", file, &error);
         if bytes <= PART_BYTES {
             let data = read_part(file, source, bytes)?;
-            return block_on(spawn(async move { store.put(&path, data).await }))?.map(drop).map_err(failed);
+            let put = async move { answered(bytes as usize, || store.put(&path, data.clone())).await };
+            return block_on(spawn(put))?.map(drop).map_err(failed);
         }
         let mut upload = block_on(spawn(async move { store.put_multipart(&path).await }))?.map_err(failed)?;
         let sent = send_parts(file, bytes, source, upload.as_mut());

@@ -4,6 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ const FIRST_CONTACT_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long each later request is retried.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(300);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often a wait is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The largest object that is read into memory.
@@ -43,11 +44,16 @@ pub(crate) fn check_local(location: &Path) -> Result<()> {
     }
 }
 
-/// Why requests to a bucket are being retried.
+/// Why requests to a bucket are being retried, and whether anybody still waits for them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Outage(Arc<Mutex<Option<String>>>);
+pub(crate) struct Outage(Arc<Mutex<Option<String>>>, Arc<AtomicBool>);
 
 impl Outage {
+    /// Ends the retries, as the run is over.
+    pub(crate) fn give_up(&self) {
+        self.1.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn get(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -219,7 +225,7 @@ impl<'a> Bucket<'a> {
             };
             self.outage.set(Some(format!("{}: cannot {error}", self.url)));
             let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if waited >= time_max {
+            if waited >= time_max || self.outage.1.load(Ordering::Relaxed) {
                 return Err(error);
             }
             if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
@@ -232,6 +238,10 @@ impl<'a> Bucket<'a> {
     }
 
     fn failed(&self, error: &CheckpointStoreError) -> Diagnostic {
+        if self.code == Code::CheckpointFailed && matches!(error, CheckpointStoreError::Failed { is_transient: true, .. }) {
+            return Diagnostic::new(Code::CheckpointStoreUnavailable, format!("{}: {error}", self.url))
+                .hint("start the job again when the service is back; if it has never answered, check AWS_ENDPOINT_URL");
+        }
         Diagnostic::new(self.code, format!("{}: {error}", self.url))
             .hint("check the bucket's name and permissions, AWS_ENDPOINT_URL, AWS_REGION and the credentials; then try again")
     }
@@ -243,4 +253,27 @@ fn file_name(name: &str) -> Result<FileName> {
 
 fn local(path: &str, error: &io::Error) -> CheckpointStoreError {
     CheckpointStoreError::Failed { what: format!("local file {path}"), because: error.to_string(), is_transient: false }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn an_outage_has_its_own_code_and_is_not_waited_out_after_an_abort() {
+        let outage = Outage::default();
+        let bucket = Bucket::of_store("s3://bucket", ObjectCheckpointStore::in_memory(), Code::CheckpointFailed, &|_| {});
+        let (bucket, mut attempts) = (bucket.reporting_to(outage.clone()), 0);
+        let failure = |is_transient| CheckpointStoreError::Failed { what: "list".into(), because: "no".into(), is_transient };
+        let error = bucket.retry::<()>(|| {
+            attempts += 1;
+            if attempts == 2 {
+                outage.give_up();
+            }
+            Err(failure(true))
+        });
+        assert_eq!((attempts, bucket.failed(&error.unwrap_err()).code), (2, Code::CheckpointStoreUnavailable));
+        assert_eq!(bucket.failed(&failure(false)).code, Code::CheckpointFailed);
+    }
 }

@@ -107,7 +107,6 @@ impl WorkingDirectory {
     pub fn is_behind(&self, say: Say<'_>) -> Result<bool> {
         let Some(Origin { url, worker, .. }) = &self.origin else { return Ok(false) };
         let (bucket, session) = (Bucket::open(url, Code::CheckpointFailed, say)?, Session::read(&self.path)?);
-        bucket.connect()?;
         let (newest, record) = Log::of(&bucket, *worker).newest()?;
         Ok(record.owner != session.id && newest != session.downloaded.get(worker).copied().unwrap_or(0))
     }

@@ -28,10 +28,12 @@ pub struct ListedSavepoint {
     pub time_us: i64,
     /// The size of its files.
     pub bytes: u64,
+    /// Why its index can't be read. Only `uri` is known then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
-/// The savepoints directly below `s3://bucket/prefix`, the newest first. One with an unreadable index is reported to `say` and
-/// left out, so that it doesn't hide the others.
+/// The savepoints directly below `s3://bucket/prefix`, the newest first. Those with an unreadable index come last.
 pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepoint>> {
     let bucket = connect(location, say)?;
     let mut folders = bucket.folders()?;
@@ -43,14 +45,13 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
     let read = |name: &String| -> Result<Option<ListedSavepoint>> {
         let folder = bucket.below(name);
         let Some(bytes) = folder.read(INDEX_FILE)? else { return Ok(None) };
-        let index =
-            Index::decode(Path::new(folder.url()), &bytes).inspect_err(|error| say(&format!("skipped: {}", error.message)));
-        Ok(index.ok().map(|index| ListedSavepoint {
-            uri: folder.url().to_owned(),
-            bytes: index.bytes(),
-            owner: index.owner,
-            checkpoint: index.version,
-            time_us: index.time_us,
+        let uri = folder.url().to_owned();
+        Ok(Some(match Index::decode(Path::new(&uri), &bytes) {
+            Ok(index) => {
+                let (bytes, checkpoint, time_us) = (index.bytes(), index.version, index.time_us);
+                ListedSavepoint { uri, owner: index.owner, checkpoint, time_us, bytes, error: None }
+            }
+            Err(error) => ListedSavepoint { uri, error: Some(error.message), ..ListedSavepoint::default() },
         }))
     };
     let mut found: Vec<ListedSavepoint> = in_parallel(&folders, read)?.into_iter().flatten().collect();
