@@ -195,6 +195,12 @@ impl State {
         }
     }
 
+    /// The worker that has last reported the latest time.
+    #[must_use]
+    pub fn latest_clock(&self) -> usize {
+        (0..self.members.len()).max_by_key(|at| self.members[*at].time_us).unwrap_or(0)
+    }
+
     /// Applies a proposal. One that is outdated or repeated changes nothing but [`Self::applied`].
     pub fn apply(&mut self, Proposal { worker, ticket, command }: Proposal) {
         self.applied += 1;

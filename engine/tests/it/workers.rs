@@ -38,13 +38,18 @@ impl Cluster {
     }
 
     fn join(&self, worker: usize) -> Job {
+        self.join_at(worker, None)
+    }
+
+    /// `start_us` sets the worker's clock ahead.
+    fn join_at(&self, worker: usize, start_us: Option<i64>) -> Job {
         let options = Planner::new().cores(self.workers.len() * self.cores);
         let planned = options.plan(&self.sql.replace("{worker}", &worker.to_string())).unwrap_or_else(|e| panic!("{e}"));
         let checkpoints =
             Some(CheckpointOptions { directory: self.volume(worker), ..checkpoints(self.folder.path(), &self.sql) });
         let options =
             JobOptions { cores: self.cores, checkpoints, pin: false, interval_ms: 5, poll_rows: 256, ..JobOptions::default() };
-        Job::start_as(&self.workers[worker], planned.graph, options)
+        Job::start_as(&self.workers[worker], planned.graph, JobOptions { start_us, ..options })
     }
 
     fn start(&self) -> Vec<Job> {
@@ -256,6 +261,19 @@ fn a_manifest_on_one_volume_is_completed_by_all() {
     fs::remove_file(&newest).unwrap();
     fs::remove_file(newest.to_str().unwrap().replace(".json", "-shown.json")).unwrap();
     cluster.new_epoch();
+    cluster.run_a_while();
+    assert!(cluster.ids().windows(2).all(|pair| pair[0] < pair[1]), "no row is repeated");
+}
+
+#[test]
+fn a_clock_that_is_far_ahead_is_named_and_does_not_become_the_jobs() {
+    let cluster = Cluster::new(2, 1, endless);
+    cluster.run_a_while();
+    let tomorrow = std::time::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(86_400);
+    let jobs = [cluster.join(0), cluster.join_at(1, Some(tomorrow.as_micros() as i64))];
+    let refused = ends(&jobs).remove(0).unwrap_err();
+    assert!(refused.code == Code::PeerMismatch && refused.message.starts_with("the clock of worker 1 is 86"), "{refused}");
+    drop(jobs);
     cluster.run_a_while();
     assert!(cluster.ids().windows(2).all(|pair| pair[0] < pair[1]), "no row is repeated");
 }

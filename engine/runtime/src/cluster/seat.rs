@@ -11,7 +11,7 @@ use crate::error::{Code, Diagnostic, Result};
 #[derive(Debug)]
 pub(crate) struct Seat {
     log: Arc<dyn Log>,
-    worker: usize,
+    pub worker: usize,
     ticket: Ticket,
     /// The fields of its `Join` that don't depend on the run.
     pub join: Join,

@@ -41,6 +41,8 @@ use crate::time::TickSchedule;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A clock that lags the last checkpoint by this much is logged, µs.
 const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
+/// How far the clock of another worker may be ahead, µs.
+const CLOCK_SKEW_US_MAX: i64 = 300_000_000;
 
 /// What a driver works with.
 pub(crate) struct Setup {
@@ -182,6 +184,7 @@ impl Driver {
     /// Follows what has been agreed since the last step.
     fn catch_up(&mut self, state: &State) -> Result<()> {
         if let (Some(started_us), None) = (state.started_us, self.schedule) {
+            self.check_skew(state, started_us)?;
             let interval_us = i64::try_from(self.setup.options.interval_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
             let schedule = *self.schedule.insert(TickSchedule::new(started_us, interval_us));
             self.open_gate(|gate| _ = gate.schedule.set(schedule));
@@ -193,6 +196,21 @@ impl Driver {
             Some(coordinator) if state.complete > coordinator.complete() => coordinator.completed(Epoch(state.next_cut)),
             _ => Ok(()),
         }
+    }
+
+    /// The run starts at the latest clock, whose time would expire state and outlast the run. Each clock was read before now, so
+    /// a slow worker is never taken for one with a wrong clock.
+    fn check_skew(&mut self, state: &State, started_us: i64) -> Result<()> {
+        if state.members.len() == 1 {
+            return Ok(());
+        }
+        let ahead_us = started_us.saturating_sub(self.clock.now_us());
+        if ahead_us <= CLOCK_SKEW_US_MAX {
+            return Ok(());
+        }
+        let (other, own, seconds) = (state.latest_clock(), self.setup.seat.worker, ahead_us / 1_000_000);
+        let message = format!("the clock of worker {other} is {seconds} s ahead of that of worker {own}");
+        Err(Diagnostic::new(Code::PeerMismatch, message).hint("set the clocks of their machines right, and start both again"))
     }
 
     /// Does this worker's part of a phase, and returns its report.
