@@ -106,6 +106,12 @@ fn is_revision(name: &OsStr) -> bool {
     name.len() == 16 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
 }
 
+/// The error for a record of a sink's target that can't be parsed.
+pub fn damaged(folder: &Path, name: &str, cause: &dyn std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointDamaged, format!("cannot read {}: {cause}", folder.join(name).display()))
+        .hint("if the target still has all rows that the job has written, remove this file, in each revision that has it")
+}
+
 fn failed(verb: &str, path: &Path, error: &io::Error) -> Diagnostic {
     Diagnostic::new(Code::CheckpointFailed, format!("cannot {verb} {}: {error}", path.display()))
 }

@@ -153,9 +153,10 @@ impl Cells {
         }
         match &self.kind {
             CellsKind::Null => out.push_str("null"),
-            CellsKind::Bool(_) | CellsKind::Int(_) | CellsKind::Uint(_) | CellsKind::Decimal(..) | CellsKind::Json(_) => {
+            CellsKind::Bool(_) | CellsKind::Int(_) | CellsKind::Uint(_) | CellsKind::Decimal(..) => {
                 self.write_text(row, standard, out);
             }
+            CellsKind::Json(array) => write_document(array.value(row), out),
             CellsKind::F32(array) if array.value(row).is_finite() => self.write_text(row, standard, out),
             CellsKind::F64(array) if array.value(row).is_finite() => self.write_text(row, standard, out),
             CellsKind::Text(array) => write_json_string(array.value(row), out),
@@ -312,6 +313,17 @@ pub fn write_json_string(text: &str, out: &mut String) {
     }
     out.push_str(&text[start..]);
     out.push('"');
+}
+
+/// Appends the text of a JSON column on one line. SQL can put any text there; what isn't JSON becomes a string.
+#[doc(hidden)]
+pub fn write_document(text: &str, out: &mut String) {
+    if serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok() {
+        // JSON has line ends only between its tokens.
+        out.extend(text.split(['\n', '\r']));
+    } else {
+        write_json_string(text, out);
+    }
 }
 
 #[cfg(test)]

@@ -101,10 +101,20 @@ pub enum Kind {
     },
 }
 
+/// The metadata of Arrow's extension type for JSON.
+const JSON_MARK: (&str, &str) = ("ARROW:extension:name", "arrow.json");
+
+/// Makes [`is_json`] true or false for a string field.
+#[doc(hidden)]
+pub fn set_json(field: &mut Field, is_json: bool) {
+    field.metadata_mut().remove(JSON_MARK.0);
+    field.metadata_mut().extend(is_json.then(|| (JSON_MARK.0.to_owned(), JSON_MARK.1.to_owned())));
+}
+
 /// Whether a field holds JSON text rather than plain text.
 #[must_use]
 pub fn is_json(field: &Field) -> bool {
-    field.metadata().get("ARROW:extension:name").is_some_and(|name| name == "arrow.json")
+    field.metadata().get(JSON_MARK.0).is_some_and(|name| name == JSON_MARK.1)
 }
 
 impl Column {

@@ -18,7 +18,7 @@ pub const ACCEPT_LOSS: &str = "sink.accept-loss";
 pub struct TargetIdentity {
     /// Changes when the target is created again. Empty if the server has no IDs.
     pub id: String,
-    /// Changes when all that the server holds is copied to another.
+    /// Changes when all that the server holds is copied to another. Empty if unknown.
     pub server: String,
     /// How many partitions the keys are spread over; 0 if the server places them.
     pub partitions: i32,
@@ -49,7 +49,8 @@ impl KnownTarget {
         let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| run.has_updates()) else { return Ok(None) };
         let mut files = table_files::read_in_revisions(&checkpoints.folder, Self::FILE)?;
         files.extend(table_files::read(&checkpoints.folder, Self::FILE)?);
-        let mut records = files.iter().filter_map(|text| serde_json::from_str::<Record>(text).ok());
+        let records = files.iter().map(|text| serde_json::from_str::<Record>(text)).collect::<Result<Vec<_>, _>>();
+        let mut records = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?.into_iter();
         // A job without state writes all its rows again.
         let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
         let record = earlier.unwrap_or_else(|| Record { name: name.to_owned(), identity: found.clone(), is_written: false });
@@ -67,10 +68,15 @@ impl KnownTarget {
     ) -> Result<(), E> {
         let mut record = self.record();
         let (name, known) = (&record.name, &record.identity);
+        let is_other_server = !found.server.is_empty() && found.server != known.server;
         if found.id == known.id || found.id.is_empty() {
+            if is_other_server {
+                record.identity.server.clone_from(&found.server);
+                self.store(&record)?;
+            }
             return Ok(());
         }
-        let is_moved = known.id.is_empty() || found.server != known.server && has_rows()?;
+        let is_moved = known.id.is_empty() || is_other_server && !known.server.is_empty() && has_rows()?;
         if record.is_written && !is_moved {
             let message = format!("{name} was deleted and created again, so it may lack the rows that the job has written");
             if self.accepted.as_ref() != Some(&found.id) {

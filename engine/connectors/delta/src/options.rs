@@ -70,7 +70,7 @@ pub(crate) const OPTIONS: [OptionSpec; COUNT] =
 /// The options that may change while a job keeps its state.
 pub(crate) static RUNTIME_OPTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let listed = PROPERTIES.iter().chain(store::OPTIONS).map(|spec| spec.key);
-    listed.chain(sink::OF_RUNNING.iter().copied()).chain([CHECK_INTERVAL]).collect()
+    listed.chain(sink::OF_RUNNING.iter().chain(source::OF_RUNNING).copied()).chain([CHECK_INTERVAL]).collect()
 });
 
 /// One declaration may serve as source and sink, so both read all options.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::datatypes::DataType;
 use tiderace_base::error::Result;
 use tiderace_lake::store::Store;
-use tiderace_lake::table::{At, Definition, SnapshotRef, Table};
+use tiderace_lake::table::{At, Definition, Outcome, SnapshotRef, Table};
 
 use crate::log::Log;
 use crate::metadata::properties::Properties;
@@ -13,6 +13,8 @@ use crate::metadata::schema;
 use crate::snapshot::DeltaSnapshot;
 use crate::state::State;
 use crate::write;
+
+const CREATE_ATTEMPTS_MAX: usize = 10;
 
 #[derive(Debug)]
 pub(crate) struct DeltaTable {
@@ -63,10 +65,15 @@ impl Table for DeltaTable {
     }
 
     fn create(&self, definition: &Definition) -> Result<()> {
-        // An old table may no longer have a version 0 that would make the commit fail.
-        if self.latest()?.is_some() {
-            return Ok(());
+        // An old table may no longer have a version 0 that would make the commit fail. S3 also reports a conflict for a write
+        // that nobody has won.
+        for _ in 0..CREATE_ATTEMPTS_MAX {
+            if self.latest()?.is_some()
+                || write::definition::create(&self.log, definition, Properties::clone(&self.declared))? == Outcome::Committed
+            {
+                break;
+            }
         }
-        write::definition::create(&self.log, definition, Properties::clone(&self.declared)).map(drop)
+        Ok(())
     }
 }

@@ -88,7 +88,10 @@ const fn count(lists: &[&[OptionSpec]]) -> usize {
 /// The options that may change while a job keeps its state.
 pub(crate) static RUNTIME_OPTIONS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let listed = [rest::OPTIONS, auth::OPTIONS, PROPERTIES, store::OPTIONS].into_iter().flatten().map(|spec| spec.key);
-    listed.chain(sink::OF_RUNNING.iter().copied()).chain([catalog::NAME, INTERVAL, FILE_SIZE[0], CODEC[0], REWRITE[0]]).collect()
+    listed
+        .chain(sink::OF_RUNNING.iter().chain(source::OF_RUNNING).copied())
+        .chain([catalog::NAME, INTERVAL, FILE_SIZE[0], CODEC[0], REWRITE[0]])
+        .collect()
 });
 
 /// One declaration may serve as source and sink, so both read all options.

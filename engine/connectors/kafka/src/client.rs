@@ -16,7 +16,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::login::{Login, renewal};
 use crate::{ffi, internal, lock};
 
-/// How long one request may take. Below the time that an aborted job waits for its threads.
+/// How long one request may take, unless the table allows lookups more. Below the time that an aborted job waits for its threads.
 pub const REQUEST: Duration = Duration::from_secs(4);
 /// How long a starting job waits for a broker. A running job waits indefinitely.
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,9 +72,18 @@ fn code_of(error: &KafkaError) -> Option<RDKafkaErrorCode> {
     }
 }
 
+/// MSK refuses logins that come too quickly.
+pub fn is_throttled_login(reason: &str) -> bool {
+    reason.contains("Too many connects")
+}
+
 impl Context {
     fn new(login: &Arc<Login>) -> Self {
         Self { login: login.clone(), last_error: Mutex::default() }
+    }
+
+    pub fn lookup_timeout(&self) -> Duration {
+        self.login.lookup_timeout()
     }
 
     /// The brokers, with the last error of a connection.
@@ -89,7 +98,7 @@ impl Context {
         use RDKafkaErrorCode as E;
         let is_locked_out = match &*lock(&self.last_error) {
             // librdkafka has one code for all of these. A missing token and MSK's throttling pass by themselves.
-            Some((E::Authentication, reason)) => !reason.contains("token") && !reason.contains("Too many connects"),
+            Some((E::Authentication, reason)) => !reason.contains("token") && !is_throttled_login(reason),
             Some((E::SSL, reason)) => reason.contains("certificate"),
             _ => false,
         };
@@ -242,6 +251,10 @@ impl Client {
         self.consumer.context()
     }
 
+    pub fn lookup_timeout(&self) -> Duration {
+        self.context().lookup_timeout()
+    }
+
     /// Whether a record has bypassed the per-core queues.
     pub fn has_stray(&self) -> bool {
         self.has_stray.load(Ordering::Relaxed)
@@ -254,7 +267,7 @@ impl Client {
             return Ok(Offsets::new());
         }
         let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, which)))?;
-        let found = self.consumer.offsets_for_times(asked, REQUEST)?;
+        let found = self.consumer.offsets_for_times(asked, self.lookup_timeout())?;
         let mut offsets = Offsets::new();
         for one in found.elements() {
             one.error()?;

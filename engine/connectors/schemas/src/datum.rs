@@ -96,10 +96,6 @@ impl<'a> Datum<'a> {
             | (Self::Timestamp(number), Kind::Timestamp(..)) => {
                 return column.misfit(Misfit::Range, &number.to_string());
             }
-            (Self::Decimal(digits, scale), Kind::Decimal(_, _, wanted)) if loses_digits(digits, scale, *wanted) => {
-                let (name, kind) = (column.field.name(), sql_type(&column.field));
-                return flaw(Code::FieldRange, format!("field '{name}' has more decimal places than {kind} can hold"));
-            }
             (Self::Bool(value), _) => text = value.to_string(),
             (Self::Int(value), _) => text = value.to_string(),
             (Self::Float(value), _) => text = value.to_string(),
@@ -112,11 +108,6 @@ impl<'a> Datum<'a> {
         }
         column.append_text(&text, rules)
     }
-}
-
-fn loses_digits(digits: i128, scale: i8, wanted: i8) -> bool {
-    let dropped = u32::try_from(i32::from(scale) - i32::from(wanted)).unwrap_or(0);
-    10_i128.checked_pow(dropped).map_or(digits, |divisor| digits % divisor) != 0
 }
 
 /// The fewest bytes that hold `digits` in two's complement.

@@ -18,11 +18,16 @@ use crate::{lock, now_us};
 const USUAL_START: Duration = Duration::from_secs(3);
 
 /// Each limit may be exceeded by one request, so that no request is too large to ever fit.
-#[derive(Clone, Copy)]
 pub(crate) struct Limits {
     pub memory_bytes: usize,
     /// `None` without a log: requests then count as durable at once.
-    pub log_bytes: Option<u64>,
+    pub log: Option<LogLimits>,
+}
+
+pub(crate) struct LogLimits {
+    pub bytes_max: u64,
+    /// How many more bytes the log's volume takes.
+    pub free_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
 /// What earlier runs have left.
@@ -62,6 +67,7 @@ pub(crate) enum Refusal {
     NotRunning,
     JobBehind,
     LogFull,
+    VolumeFull,
     KeyReused,
 }
 
@@ -166,7 +172,7 @@ impl Queue {
         request.record.receipt = receipt;
         (state.next, state.time_us) = (receipt.sequence + 1, receipt.time_us);
         state.keys.insert(receipt);
-        if self.limits.log_bytes.is_some() {
+        if self.limits.log.is_some() {
             state.log_bytes += request.record.charged_bytes() as u64;
             state.unwritten.push(request.record.clone());
             self.writable.notify_one();
@@ -238,6 +244,7 @@ impl Queue {
                 Some("the first checkpoint, before it accepts requests".to_owned())
             }
             (_, Err(Refusal::LogFull)) => Some(format!("a checkpoint, because its log has reached '{LOG_SIZE}'")),
+            (_, Err(Refusal::VolumeFull)) => Some("a checkpoint, because its log has half of the volume's space".to_owned()),
             _ => None,
         };
         let behind = state.unread.iter().map(|(request, _)| request.record.receipt.rows as u64).sum();
@@ -249,8 +256,11 @@ impl Queue {
     }
 
     fn check_room(&self, state: &State) -> Result<(), Refusal> {
-        if self.limits.log_bytes.is_some_and(|bytes_max| state.log_bytes >= bytes_max) {
-            return Err(Refusal::LogFull);
+        match &self.limits.log {
+            Some(log) if state.log_bytes >= log.bytes_max => return Err(Refusal::LogFull),
+            // The other half of the space is for the checkpoint that frees the log.
+            Some(log) if state.log_bytes > (log.free_bytes)() => return Err(Refusal::VolumeFull),
+            _ => {}
         }
         if state.memory_bytes > self.limits.memory_bytes { Err(Refusal::JobBehind) } else { Ok(()) }
     }
@@ -282,9 +292,10 @@ mod tests {
     use super::*;
     use crate::keys::KeyLimits;
 
-    fn queue(memory_bytes: usize) -> Queue {
+    fn queue(memory_bytes: usize, free_bytes: u64) -> Queue {
         let keys = Keys::new(KeyLimits { retention_us: i64::MAX, count_max: 1 });
-        let queue = Queue::new(Limits { memory_bytes, log_bytes: Some(u64::MAX) }, Recovered::new(keys));
+        let log = LogLimits { bytes_max: u64::MAX, free_bytes: Box::new(move || free_bytes) };
+        let queue = Queue::new(Limits { memory_bytes, log: Some(log) }, Recovered::new(keys));
         assert_eq!(submit(&queue), Err(Refusal::NotRunning));
         queue.open();
         queue
@@ -306,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_request_is_acknowledged_and_read_only_when_all_before_it_are_written() {
-        let queue = queue(usize::MAX);
+        let queue = queue(usize::MAX, u64::MAX);
         let groups = [(); 3].map(|()| submit(&queue).map(|_| queue.take_group().unwrap()).unwrap());
         queue.written(&groups[1]);
         assert_eq!((answer(&queue, 1), read(&queue)), (Poll::Pending, vec![]));
@@ -318,8 +329,18 @@ mod tests {
     }
 
     #[test]
+    fn a_log_that_outgrows_the_free_space_takes_no_request_until_a_checkpoint() {
+        let bytes = Record::default().charged_bytes() as u64;
+        let queue = queue(usize::MAX, bytes);
+        assert_eq!([(); 3].map(|()| submit(&queue)), [Ok(0), Ok(1), Err(Refusal::VolumeFull)]);
+        assert!(queue.status().waits_for.unwrap().contains("volume"));
+        queue.released(2 * bytes);
+        assert_eq!(submit(&queue), Ok(2));
+    }
+
+    #[test]
     fn unread_requests_hold_back_new_ones_and_a_stop() {
-        let queue = queue(1);
+        let queue = queue(1, u64::MAX);
         assert_eq!([submit(&queue), submit(&queue)], [Ok(0), Err(Refusal::JobBehind)]);
         queue.written(&queue.take_group().unwrap());
         assert_eq!((read(&queue), submit(&queue)), (vec![0], Ok(1)));

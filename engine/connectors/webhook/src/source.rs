@@ -13,6 +13,7 @@ use tiderace_connect::connect::{
 use tokio::sync::{Semaphore, watch};
 
 use crate::decode::BodyFormat;
+use crate::http::BodyBudget;
 use crate::keys::Keys;
 use crate::lock;
 use crate::options::{LOG_ENABLED, LogSettings, SECRET, Settings};
@@ -38,7 +39,7 @@ pub(crate) struct Run {
     pub queue: Arc<Queue>,
     pub skips_bad_records: bool,
     /// A permit for each byte of the bodies that are being received.
-    pub body_bytes: Arc<Semaphore>,
+    pub body_bytes: BodyBudget,
     /// A permit for each request that is being decoded.
     pub decoders: Arc<Semaphore>,
 }
@@ -102,7 +103,7 @@ impl WebhookSource {
             let store = Arc::new(self.open_store(run, log, memory_bytes)?);
             return Ok(lock(&self.store).insert(store).queue.clone());
         }
-        let queue = Queue::new(Limits { memory_bytes, log_bytes: None }, Recovered::new(Keys::new(self.table.settings.keys)));
+        let queue = Queue::new(Limits { memory_bytes, log: None }, Recovered::new(Keys::new(self.table.settings.keys)));
         queue.open();
         Ok(Arc::new(queue))
     }
@@ -179,7 +180,7 @@ impl Source for WebhookSource {
         self.table.run.send_replace(Some(Arc::new(Run {
             queue: self.open_queue(run, memory_bytes)?,
             skips_bad_records: run.skips_bad_records(),
-            body_bytes: Arc::new(Semaphore::new(memory_bytes)),
+            body_bytes: BodyBudget::new(memory_bytes),
             decoders: Arc::new(Semaphore::new(run.local_cores().len() + 1)),
         })));
         Ok(())

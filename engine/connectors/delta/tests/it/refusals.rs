@@ -59,6 +59,10 @@ fn an_empty_partition_value_does_not_silently_become_null() {
     assert_fails(table.insert(&columns, "(1, '')"), "TR-3300", "NULLIF");
     table.insert(&columns, "(1, NULLIF('', ''))").unwrap();
     assert_eq!(table.read(PLAIN, "").unwrap(), json!([{"k": 1}]));
+
+    let skipping = Table::new(", on_error = 'skip'");
+    skipping.insert(&columns, "(1, ''), (2, 'b')").unwrap();
+    assert_eq!(skipping.read(PLAIN, "").unwrap(), json!([{"k": 2, "v": "b"}]));
 }
 
 #[test]

@@ -52,12 +52,16 @@ fn rows_are_committed_once_despite_lost_answers_conflicts_and_outages() {
         commit(&job, k, "a");
         until(&job, || table.read(PLAIN).unwrap().contains(&format!("{k}|a")));
     }
-    peer!(gateway.inject("open", "outage"));
-    std::thread::scope(|scope| {
-        scope.spawn(|| commit(&job, 3, "a"));
-        until(&job, || job.job().connectors().iter().any(|(.., status)| format!("{:?}", status.waits_for).contains("503")));
-        peer!(gateway.inject("open", ()));
-    });
+    for (k, outage) in [(3, "503"), (4, "404")] {
+        peer!(gateway.inject("open", outage));
+        std::thread::scope(|scope| {
+            scope.spawn(|| commit(&job, k, "a"));
+            let names_it = |waits_for: String| waits_for.contains(&format!("status {outage}"));
+            until(&job, || job.job().connectors().iter().any(|(.., status)| names_it(format!("{:?}", status.waits_for))));
+            peer!(gateway.inject("open", ()));
+        });
+        until(&job, || table.read(PLAIN).unwrap().contains(&format!("{k}|a")));
+    }
     job.finish().unwrap();
-    table.assert_all_read(PLAIN, &["0|a", "1|a", "2|a", "3|a", "9|foreign"]);
+    table.assert_all_read(PLAIN, &["0|a", "1|a", "2|a", "3|a", "4|a", "9|foreign"]);
 }

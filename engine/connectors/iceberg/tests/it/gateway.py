@@ -75,8 +75,8 @@ class Handler(BaseHTTPRequestHandler):
             return 200, {"defaults": {"prefix": "wrong"}, "overrides": {"prefix": PREFIX}}
         if not self.path.startswith(f"/v1/{PREFIX}/"):
             return 400, {}
-        if self.server.fault == "outage":
-            return 503, {}
+        if self.server.fault in ("503", "404"):
+            return int(self.server.fault), {}
         is_lost = b"add-snapshot" in self.body and self.disturb_commit()
         status, _, content = self.forward(servers.catalog_url(), self.path.replace(f"/{PREFIX}", ""), self.headers)
         return (504, {}) if is_lost else (status, {**json.loads(content), **self.vended()})

@@ -8,10 +8,12 @@ pub mod token;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 
+use crate::client::REQUEST;
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Result};
 use crate::lock;
@@ -164,6 +166,12 @@ impl Login {
     /// A number that the user has set for producers.
     pub fn of_producers(&self, name: &str) -> Option<u64> {
         self.producers.get(name)?.parse().ok()
+    }
+
+    /// How long a request for metadata or offsets may take.
+    pub fn lookup_timeout(&self) -> Duration {
+        let set = self.all.get("socket.timeout.ms").and_then(|millis| millis.parse().ok());
+        set.map_or(REQUEST, Duration::from_millis).max(REQUEST)
     }
 
     pub fn compresses(&self) -> bool {

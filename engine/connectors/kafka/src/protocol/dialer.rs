@@ -64,6 +64,10 @@ impl Dialer {
         self.config.get(name)?.trim().parse().ok()
     }
 
+    pub fn lookup_timeout(&self) -> Duration {
+        self.login.lookup_timeout()
+    }
+
     pub fn bootstrap_servers(&self) -> impl Iterator<Item = Address> {
         self.login.servers().split([',', ' ']).filter(|text| !text.is_empty()).map(Address::parse)
     }

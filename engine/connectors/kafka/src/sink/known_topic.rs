@@ -40,6 +40,12 @@ impl KnownTopic {
         self.compare(&identify(&self.client, &self.session, &self.address.topic)?)
     }
 
+    /// Like [`Self::check`], but returns false if the brokers don't answer.
+    pub fn try_check(&self) -> Result<bool> {
+        let Ok(found) = identify(&self.client, &self.session, &self.address.topic) else { return Ok(false) };
+        self.compare(&found).map(|()| true)
+    }
+
     fn compare(&self, found: &TargetIdentity) -> Result<()> {
         self.record.check(found, || Witness::new(&self.session, &self.address).has_records())
     }
@@ -47,7 +53,7 @@ impl KnownTopic {
 
 fn identify(client: &Arc<Client>, session: &Session, topic: &str) -> Result<TargetIdentity> {
     let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
-    let found = ffi::describe(client, &[topic.to_owned()], REQUEST).map_err(failed)?.pop();
+    let found = ffi::describe(client, &[topic.to_owned()], client.lookup_timeout()).map_err(failed)?.pop();
     let ffi::Topic { id, partitions, .. } = found.ok_or_else(|| unknown_topic(topic, &session.login))?;
     let server = client.consumer.client().fetch_cluster_id(REQUEST).unwrap_or_default();
     Ok(TargetIdentity { id, server, partitions: partitions.max(1) })

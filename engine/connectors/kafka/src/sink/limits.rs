@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rdkafka::consumer::Consumer;
 
-use crate::client::{Client, REQUEST};
+use crate::client::Client;
 use crate::connect::JobRun;
 use crate::error::{Code, Result};
 use crate::ffi;
@@ -40,8 +40,8 @@ impl Limits {
         let client = Client::without_group(login, run)?;
         let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
         // Distinguishes an unreachable broker from one that withholds its settings.
-        client.consumer.fetch_metadata(Some(topic), REQUEST).map_err(failed)?;
-        let settings = ffi::topic_settings(&client, topic, REQUEST).map_err(failed)?;
+        client.consumer.fetch_metadata(Some(topic), client.lookup_timeout()).map_err(failed)?;
+        let settings = ffi::topic_settings(&client, topic, client.lookup_timeout()).map_err(failed)?;
         Ok(Self::new(login, &settings))
     }
 

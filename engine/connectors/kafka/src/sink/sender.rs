@@ -14,7 +14,7 @@ use super::intent::Spans;
 use super::limits::Limits;
 use super::output_record::OutputRecord;
 use super::polled_producer::PolledProducer;
-use crate::client::{ABORT_CHECK_INTERVAL, Context, RECORD_OVERHEAD_BYTES, REQUEST, RETRY, START_TIMEOUT, create, unknown_topic};
+use crate::client::{ABORT_CHECK_INTERVAL, Context, RECORD_OVERHEAD_BYTES, RETRY, START_TIMEOUT, create, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
 use crate::login::Login;
 use crate::{ffi, frame, internal};
@@ -140,7 +140,11 @@ impl Sender {
     }
 
     pub fn count_partitions(&mut self) -> Result<()> {
-        let metadata = self.producer.client().fetch_metadata(Some(&self.topic), REQUEST).map_err(|error| self.failed(&error))?;
+        let metadata = self
+            .producer
+            .client()
+            .fetch_metadata(Some(&self.topic), self.context().lookup_timeout())
+            .map_err(|error| self.failed(&error))?;
         let found = metadata.topics().first().ok_or_else(|| unknown_topic(&self.topic, &self.session.login))?;
         if let Some(error) = found.error() {
             return Err(self.failed(&KafkaError::MetadataFetch(error.into())));

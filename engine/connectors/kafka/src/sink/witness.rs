@@ -94,7 +94,7 @@ impl Witness {
         let (client, Address { topic, id }) = (self.client(isolation)?, &self.address);
         let failed = |error| client.context().explain(&error, &format!("group '{id}'"), Code::SinkUnavailable);
         let found = list([(topic.as_str(), 0, Offset::Invalid)])
-            .and_then(|asked| client.consumer.committed_offsets(asked, REQUEST))
+            .and_then(|asked| client.consumer.committed_offsets(asked, client.lookup_timeout()))
             .map_err(failed)?;
         let found =
             found.find_partition(topic, 0).ok_or_else(|| internal("the broker's response lacks the requested partition"))?;
@@ -117,7 +117,7 @@ impl Witness {
     pub fn groups(&self) -> Result<Vec<String>> {
         let client = self.client(Isolation::Uncommitted)?;
         let failed = |error| client.context().explain(&error, "the list of consumer groups", Code::SinkUnavailable);
-        ffi::groups(client, REQUEST).map_err(failed)
+        ffi::groups(client, client.lookup_timeout()).map_err(failed)
     }
 
     /// Whether any partition has offsets.
@@ -133,7 +133,10 @@ impl Witness {
 
     fn partitions(&self) -> Result<Vec<i32>> {
         let client = self.client(Isolation::Uncommitted)?;
-        let metadata = client.consumer.fetch_metadata(Some(&self.address.topic), REQUEST).map_err(|e| self.failed(client, &e))?;
+        let metadata = client
+            .consumer
+            .fetch_metadata(Some(&self.address.topic), client.lookup_timeout())
+            .map_err(|e| self.failed(client, &e))?;
         Ok(metadata.topics().iter().flat_map(MetadataTopic::partitions).map(MetadataPartition::id).collect())
     }
 
@@ -146,7 +149,7 @@ impl Witness {
         let asked: Vec<_> = partitions.map(|partition| (topic.clone(), partition)).collect();
         let ends = client.offsets(&asked, which).or_else(|_| {
             // The client may not know of a new partition or leader yet.
-            client.consumer.fetch_metadata(Some(topic), REQUEST)?;
+            client.consumer.fetch_metadata(Some(topic), client.lookup_timeout())?;
             client.offsets(&asked, which)
         });
         Ok(ends.map_err(|error| self.failed(client, &error))?.into_iter().map(|((_, at), end)| (at, end)).collect())

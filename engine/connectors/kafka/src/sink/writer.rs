@@ -474,10 +474,7 @@ impl SinkWriter for Writer {
         }
         // The committer checks for an outbox. Brokers that don't answer are asked again at the next checkpoint.
         if let Some(known) = self.known.as_ref().filter(|_| self.has_written && !matches!(self.target, Target::Outbox(..))) {
-            match known.check() {
-                Err(error) if error.code == Code::CommitMismatch => return Err(error),
-                checked => self.has_written = checked.is_err(),
-            }
+            self.has_written = !known.try_check()?;
         }
         self.target.count_deliveries(&self.session).map(|()| pieces)
     }

@@ -19,7 +19,7 @@ use super::shared::{SharedState, Split, no_leader};
 use super::standby::{self, Extent, Stage, Standby};
 use super::surveyor::Surveyor;
 use super::{feed, mirror};
-use crate::client::{Client, Offsets, REQUEST, at_start, unknown_topic};
+use crate::client::{Client, Offsets, at_start, unknown_topic};
 use crate::connect::JobRun;
 use crate::connect::composite::SwitchPoint;
 use crate::error::{Code, Diagnostic, Result};
@@ -46,6 +46,8 @@ pub struct Assigner {
     unlisted: HashMap<usize, Instant>,
     /// The splits that count as deleted, and that the job has continued without.
     missing: HashSet<usize>,
+    /// The splits whose end this run has seen.
+    seen: HashSet<usize>,
     retentions: Retentions,
     probe: Option<Probe>,
 }
@@ -103,6 +105,7 @@ impl Assigner {
             splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
             unlisted: HashMap::new(),
             missing: HashSet::new(),
+            seen: HashSet::new(),
             retentions: Retentions::default(),
             probe: None,
         };
@@ -209,6 +212,7 @@ impl Assigner {
         }
         if assigns_new {
             let new = self.new_splits(&listing, refresh)?;
+            self.seen.extend(before..before + new.len());
             self.splits.extend(new);
         }
         for split in self.splits.iter().filter(|_| self.scan.has_deletes) {
@@ -269,7 +273,7 @@ impl Assigner {
                 &self.scan.topics.only().map_or_else(|| "the table's topics".to_owned(), |name| format!("topic '{name}'")),
             )
         };
-        let topics = ffi::describe(&self.client, &names, REQUEST).map_err(failed)?;
+        let topics = ffi::describe(&self.client, &names, self.client.lookup_timeout()).map_err(failed)?;
         if topics.iter().map(|topic| topic.partitions as usize).sum::<usize>() > PARTITIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
         }
@@ -338,10 +342,21 @@ impl Assigner {
         if self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < self.scan.missing_topic_timeout {
             return Ok(false);
         }
-        self.shared.lose(&position, "the partition no longer exists", self.splits[at].high.load(Relaxed) - position.offset)?;
+        let unread = self.splits[at].high.load(Relaxed) - position.offset;
+        // The topics of a pattern come and go. While the job was stopped, one may have had more records.
+        let is_done = matches!(self.scan.topics, Topics::Pattern(_)) && self.seen.contains(&at) && unread <= 0;
+        if is_done {
+            tracing::info!(
+                table = self.scan.table,
+                "partition {} was deleted after it had been read to its end",
+                position.name()
+            );
+        } else {
+            self.shared.lose(&position, "the partition no longer exists", unread)?;
+        }
         self.unlisted.remove(&at);
         // If it comes back, only its id can show that the offset still applies.
-        let position = if position.topic_id.is_empty() || position.end.is_some() {
+        let position = if is_done || position.topic_id.is_empty() || position.end.is_some() {
             PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, last: None, ..position }
         } else {
             self.missing.insert(at);
@@ -374,6 +389,7 @@ impl Assigner {
             return self.miss(at, position);
         };
         self.unlisted.remove(&at);
+        self.seen.insert(at);
         let is_back = self.missing.remove(&at);
         let is_recreated = position.topic_id == DELETED || has_other_id(&position, topic);
         // While the job runs, records below the first offset may have been fetched in time.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, REQUEST};
+use crate::client::Client;
 use crate::options::Kind;
 use crate::{ffi, lock};
 
@@ -152,7 +152,7 @@ impl Retentions {
         if let Some((_, retention)) = known.filter(|(since, _)| since.elapsed() < SETTINGS_INTERVAL) {
             return retention;
         }
-        let settings = ffi::topic_settings(client, topic, REQUEST).unwrap_or_default();
+        let settings = ffi::topic_settings(client, topic, client.lookup_timeout()).unwrap_or_default();
         let setting = |name: &str| settings.get(name).and_then(|ms| ms.parse().ok());
         let only_tombstones = |tombstones_ms| Retention { tombstones_ms, changes_ms: None };
         let retention = match (settings.get("cleanup.policy"), known) {

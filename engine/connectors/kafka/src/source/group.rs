@@ -1,7 +1,7 @@
 //! The consumer group in which a source publishes its offsets, and from which a job without a checkpoint may start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use rdkafka::consumer::{CommitMode, Consumer};
@@ -11,7 +11,7 @@ use twox_hash::XxHash3_64;
 
 use super::offset::PartitionOffset;
 use super::scan::Scan;
-use crate::client::{Client, Offsets, REQUEST, list};
+use crate::client::{Client, Offsets, list};
 use crate::connect::JobRun;
 use crate::error::Result;
 use crate::{lock, table_files};
@@ -41,20 +41,37 @@ pub struct Resolved {
     pub foreign: BTreeSet<(String, i32)>,
 }
 
+/// A job is identified by where it keeps its checkpoints, which outlasts changes of its SQL. Pods all use the same path, and the
+/// operator tells them their namespace. A job without revisions takes a new directory beside its old one to start without state,
+/// and is then known by its targets.
+fn owner(folder: &Path, run: &JobRun) -> String {
+    let directory = table_files::job_directory(folder);
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let hash =
+        |scope: &str, path: &Path| format!("{:016x}", XxHash3_64::oneshot(format!("{scope} {}", path.display()).as_bytes()));
+    let mut owner = OWNER_PREFIX.to_owned() + &hash(&std::env::var("POD_NAMESPACE").unwrap_or_default(), &directory);
+    let targets = BTreeSet::from_iter(run.sink_targets.iter().flatten().map(String::as_str));
+    if let Some(parent) = directory.parent().filter(|_| !targets.is_empty() && !table_files::has_revisions(folder)) {
+        let working = std::env::current_dir().unwrap_or_default();
+        owner += &format!(",{}", hash(&format!("{} {}", working.display(), Vec::from_iter(targets).join(" ")), parent));
+    }
+    owner
+}
+
+/// Earlier releases and Kafka's tools write offsets without an owner.
+fn is_foreign(found: &str, own: &str) -> bool {
+    let own = own.strip_prefix(OWNER_PREFIX).unwrap_or_default();
+    found.strip_prefix(OWNER_PREFIX).is_some_and(|found| !found.split(',').any(|one| own.split(',').any(|own| own == one)))
+}
+
 impl Group {
     pub fn new(scan: &Scan, run: &JobRun) -> Self {
         let folder = run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone());
-        // A job is identified by where it keeps its checkpoints, which outlasts changes of its SQL. Pods all use the same path,
-        // and the operator tells them their namespace.
-        let owner = folder.as_deref().map(table_files::job_directory).map(|directory| {
-            let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-            let identity = format!("{} {}", std::env::var("POD_NAMESPACE").unwrap_or_default(), directory.display());
-            format!("{OWNER_PREFIX}{:016x}", XxHash3_64::oneshot(identity.as_bytes()))
-        });
+        let owner = folder.as_deref().map(|folder| owner(folder, run)).unwrap_or_default();
         Self {
             name: scan.group.clone().unwrap_or_else(|| format!("tiderace-{}-{}", run.name, scan.table)),
             is_named: scan.group.is_some(),
-            owner: owner.unwrap_or_default(),
+            owner,
             folder,
             recorded: Mutex::default(),
         }
@@ -66,11 +83,10 @@ impl Group {
             return Ok(committed);
         }
         let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, Offset::Stored)))?;
-        for one in client.consumer.committed_offsets(asked, REQUEST)?.elements() {
+        for one in client.consumer.committed_offsets(asked, client.lookup_timeout())?.elements() {
             one.error()?;
             let Offset::Offset(offset) = one.offset() else { continue };
-            // Earlier releases and Kafka's tools write offsets without an owner.
-            if !self.is_named && one.metadata().starts_with(OWNER_PREFIX) && one.metadata() != self.owner {
+            if !self.is_named && is_foreign(one.metadata(), &self.owner) {
                 committed.foreign.insert((one.topic().to_owned(), one.partition()));
             } else {
                 committed.offsets.insert((one.topic().to_owned(), one.partition()), offset);

@@ -8,7 +8,7 @@ use rdkafka::error::KafkaResult;
 use regex::Regex;
 
 use super::offset::{self, PartitionOffset};
-use crate::client::{Client, REQUEST};
+use crate::client::Client;
 use crate::connect::{Options, Position, TableSpec, UPSERT_KEY};
 use crate::error::Result;
 use crate::options::{self, END_MODES, Kind, MISSING_TOPIC_TIMEOUT, ON_DATA_LOSS, READERS, START_MODES};
@@ -40,7 +40,7 @@ impl Topics {
         match self {
             Self::Named(names) => Ok(names.clone()),
             Self::Pattern(pattern) if discovers => {
-                let all = client.consumer.fetch_metadata(None, REQUEST)?;
+                let all = client.consumer.fetch_metadata(None, client.lookup_timeout())?;
                 let matching =
                     all.topics().iter().filter(|topic| pattern.is_match(topic.name()) && !topic.name().starts_with("__"));
                 Ok(matching.map(|topic| topic.name().to_owned()).collect())

@@ -11,7 +11,7 @@ use super::handover::Survey;
 use super::offset::number;
 use super::scan::Scan;
 use super::shared::{SharedState, no_leader};
-use crate::client::{Client, REQUEST};
+use crate::client::Client;
 use crate::connect::JobRun;
 use crate::error::{Code, Result};
 use crate::{ffi, lock};
@@ -62,7 +62,7 @@ impl Surveyor {
         let began = Instant::now();
         names.extend(self.scan.topics.names(&client, self.scan.discovery.is_some()).map_err(failed)?);
         self.listing_time = began.elapsed();
-        let topics = ffi::describe(&client, &Vec::from_iter(names), REQUEST).map_err(failed)?;
+        let topics = ffi::describe(&client, &Vec::from_iter(names), client.lookup_timeout()).map_err(failed)?;
         let mut partitions = Vec::new();
         for topic in &topics {
             if let Some(partition) = topic.leaderless.first() {
@@ -70,7 +70,7 @@ impl Surveyor {
                 return Err(no_leader(&topic.name, *partition));
             }
             if self.known.get(&topic.name) != Some(&topic.partitions) {
-                client.consumer.fetch_metadata(Some(&topic.name), REQUEST).map_err(failed)?;
+                client.consumer.fetch_metadata(Some(&topic.name), client.lookup_timeout()).map_err(failed)?;
                 self.known.insert(topic.name.clone(), topic.partitions);
             }
             partitions.extend((0..topic.partitions).map(|at| (topic.name.clone(), at)));

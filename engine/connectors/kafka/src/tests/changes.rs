@@ -11,6 +11,7 @@ use super::*;
 use crate::connect::{CoreInit, JobRun, SourceEvent, SourcePoll};
 use crate::error::Code;
 
+const AS_CHANGES: &str = "SET 'table.exec.source.cdc-events-duplicate' = 'false';";
 const AS_UPSERTS: &str = "SET 'table.exec.source.cdc-events-duplicate' = 'true';";
 const DEBEZIUM: &str = "'format' = 'debezium-json'";
 const POSTS: &str = "t (id INT, body VARCHAR(9) NOT NULL, likes INT, primary key (id) NOT ENFORCED)";
@@ -54,7 +55,7 @@ fn a_change_that_compaction_has_removed_stops_the_job() {
     let broker = &*SHARED;
     broker.topic_with("compacted-changes", 1, &COMPACTED);
     let sql = |set: &str, more: &[&str]| posts(set, "compacted-changes", more);
-    let modes = ["", AS_UPSERTS].map(|set| (set, tempfile::tempdir().unwrap()));
+    let modes = [AS_CHANGES, AS_UPSERTS].map(|set| (set, tempfile::tempdir().unwrap()));
     broker.send("compacted-changes", [change("c", 1, "a", 0)]);
     for (set, directory) in &modes {
         let pipeline = kept(&sql(set, &[]), directory.path()).start().unwrap();
@@ -103,7 +104,7 @@ fn transaction_markers_and_aborted_records_are_not_taken_for_compaction() {
     };
     for round in 0..2 {
         write(12 * round..12 * round + 6);
-        let pipeline = kept(&posts("", "marked", &[]), directory.path()).start().unwrap();
+        let pipeline = kept(&posts(AS_CHANGES, "marked", &[]), directory.path()).start().unwrap();
         write(12 * round + 6..12 * round + 12);
         until(|| status(&pipeline, "t").behind == Some(0) && view(&pipeline).len() == 8 * (round as usize + 1));
         pipeline.stop().unwrap();
@@ -123,7 +124,7 @@ fn a_gap_of_compaction_stops_a_job_that_has_only_just_begun() {
         broker.send("just-begun", [(0, "3", "NULL")]);
         broker.values("just-begun", 1).iter().filter(|value| *value != "NULL").count() == 1
     });
-    let error = run(job(&posts("", "just-begun", &[BOUNDED]))).unwrap_err();
+    let error = run(job(&posts(AS_CHANGES, "just-begun", &[BOUNDED]))).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("from offset 1:"), "{error}");
     // As upserts, the changes of a row that it never read don't matter.
     let pipeline = job(&posts(AS_UPSERTS, "just-begun", &[BOUNDED])).start().unwrap();

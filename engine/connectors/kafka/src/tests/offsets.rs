@@ -110,6 +110,22 @@ fn only_the_same_job_continues_from_its_default_group() {
 }
 
 #[test]
+fn a_job_with_a_new_directory_continues_only_for_the_same_target() {
+    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    ["moved", "moved-a", "moved-b"].iter().for_each(|topic| broker.topic(topic, 1));
+    for (end, target, rows) in [(1, "moved-a", 1), (2, "moved-a", 2), (3, "moved-b", 3)] {
+        broker.send_numbers("moved", 1, end - 1..end);
+        let sql = broker.table("t (n BIGINT)", "moved", &[])
+            + &broker.table("o (n BIGINT)", target, &[])
+            + "INSERT INTO o SELECT n FROM t;";
+        let pipeline = kept(&sql, &folder.path().join(end.to_string())).name("moved").start().unwrap();
+        until_committed("tiderace-moved-t", "moved", end);
+        pipeline.stop().unwrap();
+        assert_eq!(broker.values(target, 1).len(), rows);
+    }
+}
+
+#[test]
 fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked() {
     let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
     ["expired", "expired-out"].iter().for_each(|topic| broker.topic(topic, 1));

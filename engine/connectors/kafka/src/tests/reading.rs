@@ -270,7 +270,7 @@ fn advice_on_a_bad_record_is_about_topics() {
 }
 
 #[test]
-fn changes_that_come_twice_count_once_if_the_job_expects_them() {
+fn changes_that_come_twice_count_once_if_the_table_has_a_key() {
     let broker = &*SHARED;
     broker.topic("twice", 1);
     let changes = [
@@ -281,15 +281,13 @@ fn changes_that_come_twice_count_once_if_the_job_expects_them() {
         r#"{"op":"d","before":{"id":2,"n":20}}"#,
     ];
     broker.send("twice", changes.iter().chain(&changes[2..]).map(|value| (0, "NULL", value)));
-    let table = |head| {
-        "SET 'table.exec.source.cdc-events-duplicate' = 'true';".to_owned()
-            + &broker.table(head, "twice", &[BOUNDED, "'format' = 'debezium-json'"])
-    };
+    let table = |head| broker.table(head, "twice", &[BOUNDED, "'format' = 'debezium-json'"]);
     assert_eq!(
         select(&table("t (id INT, n BIGINT, primary key (id) NOT ENFORCED)"), "SELECT count(*) AS c, sum(n) AS s FROM t", 2),
         ["2 304"]
     );
-    assert_eq!(run(job(&(table("t (id INT, n BIGINT)") + TOTALS))).unwrap_err().code, Code::UnsupportedSchema);
+    let keyless = "SET 'table.exec.source.cdc-events-duplicate' = 'true';".to_owned() + &table("t (id INT, n BIGINT)");
+    assert_eq!(run(job(&(keyless + TOTALS))).unwrap_err().code, Code::UnsupportedSchema);
 }
 
 #[test]

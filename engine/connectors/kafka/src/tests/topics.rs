@@ -69,6 +69,27 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
 }
 
 #[test]
+fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    ["daily-1", "daily-2"].iter().for_each(|topic| broker.topic(topic, 1));
+    broker.send_numbers("daily-1", 1, 0..5);
+    let table = broker.table("t (n BIGINT)", "daily-.", &["'scan.missing-topic-timeout' = '0'"]);
+    let sql = table.replace("'topic' =", "'topic-pattern' =") + TOTALS;
+    let pipeline = kept(&sql, directory.path()).start().unwrap();
+    until(|| view(&pipeline) == ["5 10"]);
+    done(broker.admin.delete_topics(&["daily-1"], &AdminOptions::new())).unwrap();
+    // The listing that finds a new topic also misses the old one.
+    broker.topic("daily-3", 1);
+    broker.send_numbers("daily-3", 1, 5..6);
+    until(|| view(&pipeline) == ["6 15"]);
+    pipeline.stop().unwrap();
+    drop(pipeline);
+    broker.send_numbers("daily-2", 1, 6..7);
+    let pipeline = kept(&sql, directory.path()).start().unwrap();
+    until(|| view(&pipeline) == ["7 21"]);
+}
+
+#[test]
 fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     // Another cluster at the job's address stands for a broker that doesn't know its topics yet.
     let (broker, other, topic) = (&*SHARED, Broker::start(), "forgotten");

@@ -12,7 +12,7 @@ use parquet::arrow::arrow_reader::{
 };
 use parquet::file::metadata::RowGroupMetaData;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::filesystem::parquet::load_metadata;
+use tiderace_connect::connect::filesystem::parquet::{LegacyCalendar, load_metadata};
 
 use super::bounds::Bounds;
 use super::conform::{conform, find};
@@ -58,6 +58,7 @@ pub struct ParquetFile {
     /// Has the footer, and thus all of a small file. Later row groups get new ones, which frees the buffers of earlier ones.
     first_input: Option<ParquetInput>,
     metadata: ArrowReaderMetadata,
+    calendar: Option<LegacyCalendar>,
     schema: SchemaRef,
     columns: Vec<Column>,
     /// The stored columns, ascending.
@@ -90,6 +91,7 @@ impl ParquetFile {
             location: location.to_owned(),
             bytes,
             first_input: Some(input),
+            calendar: LegacyCalendar::of(metadata.metadata()),
             metadata,
             schema,
             columns,
@@ -112,6 +114,9 @@ impl ParquetFile {
 
     pub fn bounds(&self, group: &RowGroup, column: usize) -> Bounds {
         match &self.columns[column] {
+            Column::Stored(_) if self.calendar.is_some() && self.schema.field(column).data_type().is_temporal() => {
+                Bounds::default()
+            }
             Column::Stored(root) => {
                 Bounds::of_row_group(&self.metadata, group.index, *root, self.schema.field(column)).unwrap_or_default()
             }
@@ -143,7 +148,8 @@ impl ParquetFile {
             None if reader.rows_left == 0 => Ok(None),
             Some(rows) if rows.num_rows() as u64 <= reader.rows_left => {
                 reader.rows_left -= rows.num_rows() as u64;
-                self.conformed(&rows).map(Some)
+                let converted = self.calendar.map(|calendar| calendar.convert(&rows, &self.location)).transpose()?;
+                self.conformed(&converted.unwrap_or(rows)).map(Some)
             }
             _ => Err(failed(&"a row group does not have the number of rows that the footer declares")),
         }

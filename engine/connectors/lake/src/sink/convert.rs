@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _, ListArray, MapArray, RecordBatch, StructArray, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray as _, FixedSizeBinaryArray, ListArray, MapArray, RecordBatch, StructArray, new_null_array,
+};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimestampMicrosecondType};
 use arrow::error::ArrowError;
@@ -10,6 +12,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_base::types::data_type_name;
 use tiderace_connect::connect::LOCAL_TIME_ZONE;
+use uuid::Uuid;
 
 /// The index of a field: by its exact name, or else ignoring case.
 pub(super) fn find(fields: &Fields, name: &str) -> Option<usize> {
@@ -47,6 +50,8 @@ pub(super) fn fits(from: &DataType, to: &DataType) -> bool {
         }
         (T::Timestamp(unit, zone), T::Timestamp(to_unit, to_zone)) => unit <= to_unit && (zone.is_none() || to_zone.is_some()),
         (T::Float32, T::Float64) | (T::Binary, T::FixedSizeBinary(_)) => true,
+        // Iceberg's uuid.
+        (T::Utf8, T::FixedSizeBinary(16)) => true,
         _ if from.is_signed_integer() && to.is_signed_integer() => from.primitive_width() <= to.primitive_width(),
         _ => from == to,
     }
@@ -78,6 +83,11 @@ impl Converter {
         RecordBatch::try_new(self.table.clone(), columns).map_err(|error| Diagnostic::internal(error.to_string()))
     }
 
+    /// The statement's values for one of the table's columns.
+    pub fn origin<'r>(&self, rows: &'r RecordBatch, at: usize) -> Option<&'r ArrayRef> {
+        self.origins[at].map(|(from, _)| rows.column(from))
+    }
+
     /// One of the table's columns.
     pub fn column(&self, rows: &RecordBatch, at: usize) -> Result<ArrayRef> {
         let field = self.table.field(at);
@@ -90,7 +100,7 @@ impl Converter {
         let converted = convert(&values, field.data_type()).ok();
         converted.filter(|values| field.is_nullable() || values.null_count() == 0).ok_or_else(|| {
             let message = format!(
-                "a value does not fit column `{}` of type {}: it has a NULL where the table forbids one, or is out of range",
+                "a value does not fit column `{}` of type {}: it has a NULL where the table forbids one, is out of range, or is no UUID",
                 field.name(),
                 data_type_name(field.data_type())
             );
@@ -130,6 +140,16 @@ fn convert(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
             cast(&cast(values, &DataType::Int64)?, to)?
         }
         (DataType::BinaryView, DataType::FixedSizeBinary(_)) => cast(&cast(values, &DataType::Binary)?, to)?,
+        (from, DataType::FixedSizeBinary(16)) if from.is_string() => {
+            let texts = cast(values, &DataType::Utf8View)?;
+            let uuids =
+                texts.as_string_view().iter().map(|text| text.map(Uuid::try_parse).transpose()).collect::<Result<Vec<_>, _>>();
+            let uuids = uuids.map_err(|error| ArrowError::CastError(error.to_string()))?;
+            Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(
+                uuids.into_iter().map(|uuid| uuid.map(Uuid::into_bytes)),
+                16,
+            )?)
+        }
         _ => cast(values, to)?,
     })
 }

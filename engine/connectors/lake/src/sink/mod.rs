@@ -79,6 +79,10 @@ impl Sink for LakeSink {
         Some(self.declared.table.name())
     }
 
+    fn rejects_rows(&self) -> bool {
+        true
+    }
+
     fn accepts(&self, mode: ChangelogMode) -> bool {
         match mode {
             ChangelogMode::Append => true,

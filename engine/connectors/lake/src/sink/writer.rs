@@ -1,13 +1,15 @@
 //! One core's writer for one statement.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::BooleanArray;
+use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Schema, SchemaRef};
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::ids::Epoch;
-use tiderace_connect::connect::{Changes, RowKind, SinkWriter};
+use tiderace_connect::connect::{Changes, Rejected, RowKind, SinkWriter};
+use tiderace_connect::format::cells::row_json;
 
 use super::convert::Converter;
 use super::names::descriptor_folder;
@@ -23,6 +25,7 @@ pub(super) struct Writer {
     version: u64,
     /// `None` until that checkpoint has rows.
     piece: Option<Piece>,
+    rejected: Vec<Rejected>,
 }
 
 /// A writer's output between two checkpoints.
@@ -39,7 +42,7 @@ struct Piece {
 impl Writer {
     pub fn new(session: Arc<Session>, input: SchemaRef) -> Self {
         session.add_writer();
-        Self { version: session.resumed + 1, session, input, piece: None }
+        Self { version: session.resumed + 1, session, input, piece: None, rejected: Vec::new() }
     }
 
     fn store_piece(&mut self) -> Result<Option<String>> {
@@ -49,11 +52,38 @@ impl Writer {
 
 impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
-        match &mut self.piece {
-            _ if changes.rows.num_rows() == 0 => Ok(()),
-            Some(piece) => piece.write(changes),
-            None => self.piece.insert(Piece::new(&self.session, &self.input, self.version)?).write(changes),
+        let piece = match &mut self.piece {
+            _ if changes.rows.num_rows() == 0 => return Ok(()),
+            Some(piece) => piece,
+            None => self.piece.insert(Piece::new(&self.session, &self.input, self.version)?),
+        };
+        let refused = piece.without_partition(changes)?;
+        if refused.is_empty() {
+            return piece.write(changes);
         }
+        let (Changes { rows, kinds }, mut is_kept) = (changes, vec![true; changes.rows.num_rows()]);
+        for (row, error) in refused {
+            is_kept[row] = false;
+            let raw =
+                row_json(rows.schema_ref().fields().iter().map(AsRef::as_ref).zip(rows.columns()), row, Rejected::RAW_BYTES_MAX);
+            let message = error.hint.iter().fold(error.message, |message, hint| format!("{message}; {hint}"));
+            self.rejected.push(Rejected {
+                code: error.code,
+                message,
+                origin: self.session.declared.table.name(),
+                position: None,
+                raw,
+            });
+        }
+        let kinds = kinds
+            .as_ref()
+            .map(|kinds| kinds.iter().zip(&is_kept).filter(|(_, is_kept)| **is_kept).map(|(kind, _)| *kind).collect());
+        let rows = filter_record_batch(rows, &is_kept.into()).map_err(|error| Diagnostic::internal(error.to_string()))?;
+        if rows.num_rows() == 0 { Ok(()) } else { piece.write(&Changes { rows, kinds }) }
+    }
+
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
@@ -83,6 +113,22 @@ impl Piece {
         let converter = Converter::new(input, layout.schema.clone());
         let data = DataWriter::new(session.declared.table.store().clone(), layout, options, name.clone())?;
         Ok(Self { name, snapshot, converter, data, key, changed })
+    }
+
+    /// The rows whose partition cannot be named, as it is an empty string in a format that takes that for NULL.
+    fn without_partition(&self, Changes { rows, kinds }: &Changes) -> Result<Vec<(usize, Diagnostic)>> {
+        let (layout, mut refused) = (self.snapshot.layout(), BTreeMap::new());
+        for column in layout.unstored_columns.iter().filter(|at| layout.schema.field(**at).data_type().is_string()) {
+            let Some(texts) = self.converter.origin(rows, *column).and_then(|values| values.as_string_view_opt()) else {
+                continue;
+            };
+            let is_written = |row: &usize| kinds.as_ref().is_none_or(|kinds| kinds[*row] != RowKind::Delete);
+            for row in (0..texts.len()).filter(|row| texts.is_valid(*row) && texts.value(*row).is_empty()).filter(is_written) {
+                let values = layout.partitioner.values(&self.converter.rows(&rows.slice(row, 1))?)?;
+                refused.extend(layout.partitioner.partition(&values, 0).err().map(|error| (row, error)));
+            }
+        }
+        Ok(refused.into_iter().collect())
     }
 
     fn write(&mut self, Changes { rows, kinds }: &Changes) -> Result<()> {

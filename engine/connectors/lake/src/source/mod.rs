@@ -26,7 +26,7 @@ use arrow::datatypes::Schema;
 use tiderace_base::error::Result;
 use tiderace_connect::connect::{ScanHints, SourceRef, TableDescription, TableSpec};
 
-pub use self::options::{OPTIONS, SourceOptions, Start};
+pub use self::options::{OF_RUNNING, OPTIONS, SourceOptions, Start};
 use self::planned::LakeSource;
 use self::scan::Scan;
 use crate::table::{At, Table, TableRef};
@@ -35,7 +35,7 @@ use crate::table::{At, Table, TableRef};
 pub fn plan(spec: &TableSpec<'_>, table: TableRef, options: SourceOptions) -> Result<SourceRef> {
     options.check(spec.options)?;
     let (schema, declared) = (spec.schema.clone(), spec.physical.clone());
-    Ok(LakeSource::shared(Scan { table, options, schema, declared, hints: ScanHints::default() }))
+    Ok(LakeSource::shared(Scan { table, options, schema, declared, hints: ScanHints::default(), skipped: Default::default() }))
 }
 
 /// The columns, key and partition columns of an existing table.

@@ -9,14 +9,29 @@ use crate::table::{At, Version};
 
 pub(super) const CHANGELOG: &str = "scan.changelog";
 
-/// The options that both formats spell alike.
-pub const OPTIONS: &[OptionSpec] = &[OptionSpec {
-    key: CHANGELOG,
-    kind: OptionType::Bool,
-    default: Some("false"),
-    required: false,
-    doc: "Whether a source retracts the rows that later commits delete or update. Otherwise such a commit stops the job.",
-}];
+/// Delta's spelling, and that of Spark's Iceberg source.
+const SKIP_DELETES: [&str; 2] = ["ignoreDeletes", "streaming-skip-delete-snapshots"];
+const SKIP_CHANGES: &str = "skipChangeCommits";
+const SKIP_OVERWRITES: &str = "streaming-skip-overwrite-snapshots";
+
+const fn flag(key: &'static str, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind: OptionType::Bool, default: Some("false"), required: false, doc }
+}
+
+/// The options that both formats take.
+pub const OPTIONS: &[OptionSpec] = &[
+    flag(
+        CHANGELOG,
+        "Whether a source retracts the rows that later commits delete or update. Otherwise such a commit stops the job.",
+    ),
+    flag(SKIP_DELETES[0], "Whether a source skips commits that only delete rows."),
+    flag(SKIP_DELETES[1], "Same as `ignoreDeletes`."),
+    flag(SKIP_CHANGES, "Whether a source skips all commits that delete or update rows, with the rows that they add."),
+    flag(SKIP_OVERWRITES, "Whether a source skips commits that both delete and add rows."),
+];
+
+/// Those of [`OPTIONS`] that may change while a job keeps its state.
+pub const OF_RUNNING: &[&str] = &[SKIP_DELETES[0], SKIP_DELETES[1], SKIP_CHANGES, SKIP_OVERWRITES];
 
 /// Where a job without a checkpoint starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,13 +60,29 @@ pub struct SourceOptions {
     /// The last commit of a bounded source. `None`: that of [`Start::Snapshot`], or else the newest at the first start.
     pub end: Option<Version>,
     pub(super) is_changelog: bool,
+    skips_deletes: bool,
+    skips_overwrites: bool,
 }
 
 impl SourceOptions {
     /// Reads [`OPTIONS`]. The other fields select the newest snapshot.
     pub fn read(options: &Options) -> Result<Self> {
-        let is_changelog = options.bool(CHANGELOG)?.unwrap_or(false);
-        Ok(Self { monitor_interval: None, start: Start::Snapshot(At::Latest), end: None, is_changelog })
+        let is_set = |key| options.bool(key).map(|value| value == Some(true));
+        Ok(Self {
+            monitor_interval: None,
+            start: Start::Snapshot(At::Latest),
+            end: None,
+            is_changelog: is_set(CHANGELOG)?,
+            skips_deletes: is_set(SKIP_DELETES[0])? | is_set(SKIP_DELETES[1])? | is_set(SKIP_CHANGES)?,
+            skips_overwrites: is_set(SKIP_OVERWRITES)? | is_set(SKIP_CHANGES)?,
+        })
+    }
+
+    /// `Ok` if a commit that deletes rows is to be skipped; otherwise the option that would do so.
+    pub(super) fn skips(&self, adds_rows: bool) -> Result<(), &'static str> {
+        let (skips, option) =
+            if adds_rows { (self.skips_overwrites, SKIP_CHANGES) } else { (self.skips_deletes, SKIP_DELETES[0]) };
+        if skips { Ok(()) } else { Err(option) }
     }
 
     pub(super) fn is_bounded(&self) -> bool {
@@ -66,6 +97,10 @@ impl SourceOptions {
         if self.end.is_some() && !self.is_bounded() {
             return Err(Diagnostic::new(Code::InvalidOption, "a streaming source cannot have a last snapshot")
                 .hint("remove one of the two options"));
+        }
+        if (self.skips_deletes || self.skips_overwrites) && (self.is_changelog || !self.reads_commits()) {
+            return Err(Diagnostic::new(Code::InvalidOption, "only a source that follows appended rows can skip commits")
+                .hint(format!("turn streaming on and '{CHANGELOG}' off, or remove the option that skips them")));
         }
         if self.is_changelog && !self.reads_commits() {
             return Err(options

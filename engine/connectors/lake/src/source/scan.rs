@@ -1,12 +1,15 @@
 //! What a plan reads from a table.
 
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
 use arrow::datatypes::SchemaRef;
 use datafusion::logical_expr::Expr;
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::ScanHints;
 
 use super::options::SourceOptions;
-use crate::table::TableRef;
+use crate::table::{TableRef, Version};
 
 /// The most cores that read a table. Checkpoints depend on it.
 const LANES: u64 = 240;
@@ -23,6 +26,28 @@ pub struct Scan {
     /// All columns of `CREATE TABLE`.
     pub declared: SchemaRef,
     pub hints: ScanHints,
+    pub skipped: SkippedCommits,
+}
+
+/// Counts each commit once, although every core skips it.
+#[derive(Clone, Debug, Default)]
+pub struct SkippedCommits(Arc<Mutex<(u64, VecDeque<Version>)>>);
+
+impl SkippedCommits {
+    const REMEMBERED_MAX: usize = 1024;
+
+    pub fn add(&self, version: Version) {
+        let (count, recent) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !recent.contains(&version) {
+            *count += 1;
+            recent.push_front(version);
+            recent.truncate(Self::REMEMBERED_MAX);
+        }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0
+    }
 }
 
 impl Scan {

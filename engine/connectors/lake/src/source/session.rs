@@ -76,6 +76,7 @@ impl Session {
     pub fn status(&self) -> ConnectorStatus {
         let (table, behind) = (&self.scan.table, Some(self.unread_rows.load(Ordering::Relaxed)));
         let mut status = ConnectorStatus { behind, ..table.store().status(&table.name()) };
+        status.counts.extend(Some(("skipped_commit", self.scan.skipped.count())).filter(|(_, count)| *count > 0));
         if self.origin.get().is_none() && !self.is_first_worker() {
             status.waits_for = Some(format!("{}: worker 0 has yet to choose the snapshot", table.name()));
         }

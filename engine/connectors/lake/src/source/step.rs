@@ -1,6 +1,6 @@
 //! The splits of a snapshot or of one commit. Their numbers and lanes depend on the table alone, so checkpoints can refer to them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use datafusion::common::ScalarValue;
@@ -61,9 +61,17 @@ impl Step {
     pub fn of_commit(scan: &Scan, view: View, commit: &LogEntry) -> Result<Self> {
         let mut all = changes(&commit.removed, &commit.added, true);
         if !all.is_empty() && !scan.options.is_changelog {
-            let message = format!("commit {} of {} deletes or updates rows", commit.version, scan.table.name());
-            return Err(Diagnostic::new(Code::TableChanged, message)
-                .hint(format!("to follow such changes, set '{CHANGELOG}' = 'true', {START_OVER}")));
+            let removed: HashSet<&str> = commit.removed.iter().map(|file| file.location.as_str()).collect();
+            let adds_rows = commit.added.iter().any(|file| !removed.contains(file.location.as_str()));
+            scan.options.skips(adds_rows).map_err(|option| {
+                let message = format!("commit {} of {} deletes or updates rows", commit.version, scan.table.name());
+                Diagnostic::new(Code::TableChanged, message).hint(format!(
+                    "to keep the job's state and go on without such commits, set '{option}' = 'true'; to follow them, set \
+                     '{CHANGELOG}' = 'true', {START_OVER}"
+                ))
+            })?;
+            scan.skipped.add(commit.version);
+            return Ok(Self { version: Some(commit.version), splits: Vec::new(), view, is_commit: true });
         }
         all.extend(changes(&commit.added, &commit.removed, false));
         Ok(Self { version: Some(commit.version), splits: Vec::new(), view, is_commit: true }.with_splits(scan, all))

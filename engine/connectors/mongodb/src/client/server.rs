@@ -14,6 +14,8 @@ const KNOWN_PARAMETERS: &str = "appName, authMechanism, authSource, connectTimeo
     localThresholdMS, maxIdleTimeMS, maxPoolSize, maxStalenessSeconds, minPoolSize, readPreference, readPreferenceTags, \
     replicaSet, serverSelectionTimeoutMS, srvServiceName, ssl, tls, tlsAllowInvalidCertificates, tlsAllowInvalidHostnames, \
     tlsCAFile, tlsCertificateKeyFile, tlsInsecure";
+/// Connection strings commonly have these. They concern writes, of which a source makes none.
+const WRITE_PARAMETERS: &str = "journal, retryWrites, w, wtimeoutMS";
 const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-1", "MONGODB-X509", "PLAIN"];
 
 pub struct Server {
@@ -61,7 +63,7 @@ fn parameters(options: &Options) -> Result<&str> {
         let Some((key, value)) = pair.split_once('=') else {
             return Err(options.invalid(PARAMETERS, "must have the form name=value&name=value"));
         };
-        if !KNOWN_PARAMETERS.split(", ").any(|known| known.eq_ignore_ascii_case(key)) {
+        if !KNOWN_PARAMETERS.split(", ").chain(WRITE_PARAMETERS.split(", ")).any(|known| known.eq_ignore_ascii_case(key)) {
             let error = options.invalid(PARAMETERS, format!("does not support '{key}'"));
             return Err(error.hint(format!("remove it; the supported options are {KNOWN_PARAMETERS}")));
         }

@@ -20,7 +20,7 @@ fn unsupported_tables_are_refused_by_name() {
         ("'copy.existing' = 'false'", "'scan.startup.mode'"),
         ("'batch.size' = '0'", "between 1 and"),
         ("password = 'x'", "requires 'username'"),
-        ("'connection.options' = 'w=1'", "does not support 'w'"),
+        ("'connection.options' = 'compressors=zlib'", "does not support 'compressors'"),
         ("'connection.options' = 'tls=perhaps'", "is invalid"),
     ] {
         refused(COLUMNS, &format!("{base}, {options}"), text);

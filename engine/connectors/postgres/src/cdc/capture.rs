@@ -261,6 +261,10 @@ impl Lane {
     fn open(&mut self, mut sql: Connection, group: &Group, stop: &Stop) -> PgResult<Opened> {
         let feed = self.feed.clone();
         let server = &feed.settings().server;
+        // During a switchover, the address may lead to a standby that lacks the slot.
+        if sql.value("SELECT pg_is_in_recovery()::text")? {
+            return Err(Fault::Unavailable("it is a standby, and changes can only be captured on the primary".to_owned()));
+        }
         let mut stream = Connection::open_replication(server, stop).map_err(|fault| {
             if !fault.has_state(setup::INSUFFICIENT_PRIVILEGE) {
                 return fault;

@@ -9,7 +9,7 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::feed::Feed;
 use super::offset::{Offset, Table};
-use super::options::{IGNORE_UNLOGGED, Settings, Start};
+use super::options::{ACCEPT_PUBLICATION, IGNORE_UNLOGGED, Settings, Start};
 use super::publication::unpublished;
 use super::rewrite;
 use super::setup::{NEW_SNAPSHOT, not_set_up};
@@ -130,8 +130,18 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
             continue;
         };
         let (before, now) = (old.publication, new.publication);
-        if before.oid != now.oid || before.xmin != now.xmin && before.owner == now.owner {
-            return Err(changed(table, "may have unpublished changes: its publication was altered or recreated"));
+        if before.oid != now.oid {
+            return Err(changed(table, "may have unpublished changes: its publication was recreated"));
+        }
+        // The catalog doesn't show whether the publication has had other settings in between.
+        if before.xmin != now.xmin && before.owner == now.owner && settings.accepted_publication != Some(now.xmin.to_string()) {
+            let message = format!("table {} may have unpublished changes: its publication was altered", table.full_name());
+            let hint = format!(
+                "if it has published all four operations throughout, set '{ACCEPT_PUBLICATION}' = '{}' and resume; otherwise \
+                 {NEW_SNAPSHOT}",
+                now.xmin
+            );
+            return Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into());
         }
         if !old.memberships.is_empty() && !old.memberships.iter().any(|oid| new.memberships.contains(oid)) {
             return Err(changed(table, "may have unpublished changes: it was removed from the publication and added again"));

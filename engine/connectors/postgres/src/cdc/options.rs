@@ -21,6 +21,7 @@ const CHUNK: &str = "scan.incremental.snapshot.chunk.size";
 const HEARTBEAT: &str = "heartbeat.interval.ms";
 const FAILOVER: &str = "debezium.slot.failover";
 pub const TAKE_OVER: &str = "slot.take-over";
+pub const ACCEPT_PUBLICATION: &str = "scan.accept-publication-change";
 pub const IGNORE_UNLOGGED: &str = "scan.ignore-unlogged-changes";
 pub const IGNORE_REWRITTEN: &str = "scan.ignore-rewritten-columns";
 const BINDING: &str = "debezium.database.channelBinding";
@@ -55,6 +56,13 @@ pub const OPTIONS: &[OptionSpec] = &[
         "initial",
         "What to read: a snapshot and then the log, the log from now, the log from the slot's position, or only a snapshot.",
     ),
+    OptionSpec {
+        key: ACCEPT_PUBLICATION,
+        kind: Text,
+        default: None,
+        required: false,
+        doc: "Continue after an ALTER PUBLICATION that kept all changes published. TR-3273 gives the value, which accepts only that one.",
+    },
     optional(
         IGNORE_UNLOGGED,
         Bool,
@@ -124,6 +132,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     HEARTBEAT,
     FAILOVER,
     TAKE_OVER,
+    ACCEPT_PUBLICATION,
     IGNORE_UNLOGGED,
     IGNORE_REWRITTEN,
 ];
@@ -171,6 +180,7 @@ pub struct Settings {
     pub creates_publication: bool,
     pub takes_over: bool,
     pub has_failover: bool,
+    pub accepted_publication: Option<String>,
     pub ignores_unlogged: bool,
     pub ignores_rewritten: bool,
     /// Whether watermark alignment may pause it.
@@ -261,6 +271,7 @@ impl Settings {
             server: server(options)?,
             takes_over: options.bool(TAKE_OVER)?.unwrap_or(false),
             has_failover: options.bool(FAILOVER)?.unwrap_or(true),
+            accepted_publication: options.text(ACCEPT_PUBLICATION).map(str::to_owned),
             ignores_unlogged: options.bool(IGNORE_UNLOGGED)?.unwrap_or(false),
             ignores_rewritten: options.bool(IGNORE_REWRITTEN)?.unwrap_or(false),
             is_aligned: options.iter().any(|(key, _)| key == ALIGNMENT_DRIFT),

@@ -74,7 +74,7 @@ const OPTIONS: &[OptionSpec] = &[
         FENCING,
         Bool,
         "true",
-        "With at-least-once delivery and a primary key, reject late writes of earlier runs, by a row in `tiderace_fences`. With either guarantee, refuse to go back to a state that is older than the table's updates.",
+        "With at-least-once delivery and a primary key, reject late writes of earlier runs, by a row in `tiderace_fences`. With either guarantee, refuse to go back to a state that is older than the table's updates. With at-least-once delivery, notice lost commits.",
     ),
     optional(
         ACCEPT_LOSS,

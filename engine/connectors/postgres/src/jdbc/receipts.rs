@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{ACCEPT_LOSS, JobRun};
 use tiderace_connect::table_files;
@@ -17,11 +18,19 @@ use super::stamps::{COLUMNS, TABLE};
 use crate::connection::{Connection, literal, parsed};
 use crate::fault::PgResult;
 
-/// Holds job and target in its first line, and then a core and its count in each.
-const FILE: &str = "receipts-1";
+/// Holds a [`Record`].
+const FILE: &str = "receipts-1.json";
 
 /// Commits by core.
 type Counts = BTreeMap<i64, u64>;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Record {
+    id: String,
+    counts: Counts,
+    /// The value of [`ACCEPT_LOSS`] at the last start.
+    accepted: Option<String>,
+}
 
 #[derive(Debug)]
 pub struct Receipts {
@@ -32,7 +41,7 @@ pub struct Receipts {
     folder: PathBuf,
     accepted: Option<String>,
     confirmed: Mutex<Counts>,
-    stored: Mutex<Counts>,
+    stored: Mutex<Option<Counts>>,
 }
 
 impl Receipts {
@@ -53,49 +62,56 @@ impl Receipts {
             Ok(())
         })?;
         if refused.is_some() {
+            tracing::warn!("the role may not use {table}, so the job will not notice if {target} loses commits in a failover");
             return Ok(None);
         }
-        let text = table_files::read(&checkpoints.folder, FILE)?.unwrap_or_default();
-        let count = |line: &str| line.split_once(' ').and_then(|(core, count)| core.parse().ok().zip(count.parse().ok()));
-        let stored: Counts = text.strip_prefix(&id).into_iter().flat_map(str::lines).filter_map(count).collect();
+        let text = table_files::read(&checkpoints.folder, FILE)?;
+        let record = text.map(|text| serde_json::from_str::<Record>(&text)).transpose();
+        let record = record.map_err(|error| table_files::damaged(&checkpoints.folder, FILE, &error))?;
+        let record = record.filter(|record| record.id == id).unwrap_or_default();
         let this = Self {
             table,
             target: target.to_owned(),
             id,
             folder: checkpoints.folder.clone(),
             accepted: accepted.map(str::to_owned),
-            confirmed: Mutex::new(if is_new || checkpoints.version == 0 { Counts::new() } else { stored.clone() }),
-            stored: Mutex::new(stored),
+            confirmed: Mutex::new(if is_new || checkpoints.version == 0 { Counts::new() } else { record.counts }),
+            stored: Mutex::default(),
         };
-        this.check(connection)?;
+        // A value accepts only what is missing at the first start with it.
+        match this.loss(connection)? {
+            Some(error) if accepted.is_none() || this.accepted == record.accepted => return Err(error.into()),
+            Some(error) => {
+                tracing::warn!(code = %error.code, "{}", error.message);
+                lock(&this.confirmed).clear();
+            }
+            None => {}
+        }
         this.store()?;
         Ok(Some(this))
     }
 
     /// Fails with TR-3274 if the database lacks a commit that it has confirmed.
     pub fn check(&self, connection: &mut Connection) -> PgResult<()> {
+        self.loss(connection)?.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn loss(&self, connection: &mut Connection) -> PgResult<Option<Diagnostic>> {
         let (Self { table, id, target, .. }, confirmed) = (self, lock(&self.confirmed).clone());
         let rows = connection.rows::<2>(&format!("SELECT worker, stamp[1] FROM {table} WHERE (job, target) = ({id})"))?;
         let found = rows.iter().map(|[core, count]| Ok((parsed(core)?, parsed(count)?))).collect::<PgResult<Counts>>()?;
         let lost: u64 = confirmed.iter().map(|(core, count)| count.saturating_sub(*found.get(core).unwrap_or(&0))).sum();
         if lost == 0 {
-            return Ok(());
+            return Ok(None);
         }
         let message = format!(
             "table {target} has lost rows: the database lacks {lost} of the job's commits, as after a restore or a failover"
         );
-        // The same for all workers, and another after the next failover or restore.
-        let server: String = connection.value("SELECT extract(epoch FROM pg_postmaster_start_time())::bigint")?;
-        if self.accepted.as_ref() != Some(&server) {
-            let hint = format!(
-                "a restart writes the rows since the last checkpoint again; if it fails too, fill an empty table with a new \
-                 checkpoint directory, or to go on without those rows set '{ACCEPT_LOSS}' = '{server}'"
-            );
-            return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
-        }
-        tracing::warn!(code = %Code::CommitMismatch, "{message}");
-        lock(&self.confirmed).clear();
-        Ok(())
+        let now: String = connection.value("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")?;
+        Ok(Some(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
+            "a restart writes the rows since the last checkpoint again; if it fails too, fill an empty table with a new \
+             checkpoint directory, or to go on without those rows set '{ACCEPT_LOSS}' = '{now}'"
+        ))))
     }
 
     /// Counts and commits a core's transaction. That is one request, so a paused process never holds the row's lock.
@@ -116,15 +132,16 @@ impl Receipts {
     pub fn store(&self) -> Result<()> {
         let mut stored = lock(&self.stored);
         let confirmed = lock(&self.confirmed).clone();
-        if *stored != confirmed {
-            let lines = confirmed.iter().map(|(core, count)| format!("{core} {count}"));
-            table_files::write(&self.folder, FILE, &Vec::from_iter([self.id.clone()].into_iter().chain(lines)).join("\n"))?;
-            *stored = confirmed;
+        if stored.as_ref() != Some(&confirmed) {
+            let record = Record { id: self.id.clone(), counts: confirmed, accepted: self.accepted.clone() };
+            let text = serde_json::to_string(&record).map_err(|error| Diagnostic::internal(error.to_string()))?;
+            table_files::write(&self.folder, FILE, &text)?;
+            *stored = Some(record.counts);
         }
         Ok(())
     }
 }
 
-fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
+fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -128,7 +128,11 @@ fn a_database_that_has_gone_back_stops_an_at_least_once_sink() {
         assert_eq!(failure(&job).code, Code::CommitMismatch, "{query}");
         drop(job);
         let accepting = site.refused(AT_LEAST_ONCE, "has lost rows");
-        let _job = site.start(&accepting).unwrap();
+        let job = site.start(&accepting).unwrap();
         until("the row since the checkpoint", || site.server.sql("SELECT string_agg(k::text, ' ' ORDER BY k) FROM t") == "1 3");
+        job.stop().unwrap();
+        drop(job);
+        site.server.sql("DELETE FROM tiderace_writes");
+        site.refused(&accepting, "has lost rows");
     }
 }

@@ -16,7 +16,7 @@
 //! | `restore HOW text` | checks a savepoint at the LSN in the table `saved`, to `continue` or to `fork`; the answer has the text |
 //! | `changed SQL` | resumes from the checkpoint with other statements |
 //! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot returns it |
-//! | `ends`, `fails CODE text` | how the job ends, or is refused |
+//! | `ends`, `fails CODE text` | how the job ends, or is refused; `@HINTED@` is then the option that the hint says to set |
 //! | `server VERB`, `shell COMMAND` | of `postgres.sh`; in the server's folder |
 //! | `N+ STEP` | only on PostgreSQL N or later; `TIDERACE_PG_VERSION` selects the server |
 
@@ -199,8 +199,12 @@ fn run(name: &str) {
             }
             "ends" => job.end().unwrap(),
             "fails" => {
-                let told = job.end().unwrap_err().to_string();
+                let errors = job.end().unwrap_err();
+                let told = errors.to_string();
                 assert!(told.starts_with(word) && told.contains(rest) && !told.contains("hidden"), "{told}");
+                if let Some((_, option)) = format!("{errors:?}").split_once(" set ") {
+                    names.insert("HINTED".to_owned(), option.split_inclusive('\'').take(4).collect());
+                }
             }
             other => panic!("no step '{other}'"),
         }

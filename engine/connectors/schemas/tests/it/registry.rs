@@ -152,10 +152,7 @@ fn avro_values_never_change_their_meaning() {
     assert_eq!(read(&bare("t TIMESTAMP_LTZ(3)", &local), vec![0]), json!(Code::FieldType.to_string()));
     assert_eq!(write(&bare("t TIMESTAMP_LTZ(3)", &local), &seven()).unwrap_err().code, Code::UnsupportedSchema);
     let decimal = bare("d DECIMAL(4, 1)", &json!({ "type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2 }));
-    assert_eq!(
-        [120, 125].map(|digits| read(&decimal, vec![2, digits])),
-        [json!({ "d": 1.2 }), json!(Code::FieldRange.to_string())]
-    );
+    assert_eq!([120, 125].map(|digits| read(&decimal, vec![2, digits])), [json!({ "d": 1.2 }), json!({ "d": 1.3 })]);
     let fields = json!([{ "name": "n", "type": "double" }, { "name": "f", "type": "float", "default": "NaN" }]);
     let promoted = write(&bare("n INT", &json!({ "type": "record", "name": "R", "fields": fields })), &seven()).unwrap();
     assert_eq!(promoted, [&7_f64.to_le_bytes()[..], &f32::NAN.to_le_bytes()].concat());

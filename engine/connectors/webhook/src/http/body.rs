@@ -10,38 +10,80 @@ use flate2::read::MultiGzDecoder;
 use http_body_util::BodyExt;
 use tiderace_access::HttpError;
 use tiderace_base::error::Code;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
 
 use super::errors::{bad_body, busy, error, too_large};
 use crate::record::BODY_BYTES_MAX;
 
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// An upload that takes longer is refused when another needs its memory.
+const SLOW_UPLOAD: Duration = Duration::from_secs(1);
+/// How often an upload asks for memory. That outlasts those which began before it.
+const DEMANDS_MAX: usize = 6;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCARD_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
+/// The memory for the bodies of one table. Anyone may send one, since a signature is verified only at its end.
+pub(crate) struct BodyBudget {
+    bytes: Arc<Semaphore>,
+    /// Tells slow uploads to give up their share.
+    shortage: Notify,
+}
+
+impl BodyBudget {
+    pub fn new(bytes: usize) -> Self {
+        Self { bytes: Arc::new(Semaphore::new(bytes)), shortage: Notify::new() }
+    }
+
+    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, HttpError> {
+        let demand = async {
+            for _ in 0..DEMANDS_MAX {
+                self.shortage.notify_waiters();
+                sleep(SLOW_UPLOAD / 4).await;
+            }
+        };
+        let reserved = tokio::select! {
+            biased;
+            reserved = self.bytes.clone().acquire_many_owned(bytes as u32) => reserved.ok(),
+            () = demand => None,
+        };
+        reserved.ok_or_else(too_many)
+    }
+}
+
+fn too_many() -> HttpError {
+    busy("too many large requests are in progress")
+}
+
 /// Returns the body, and its share of `budget`. Only bytes that have arrived count, so a silent client takes none.
-pub(super) async fn receive(body: &mut Body, budget: &Arc<Semaphore>) -> Result<(Vec<u8>, OwnedSemaphorePermit), HttpError> {
+pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec<u8>, OwnedSemaphorePermit), HttpError> {
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
-    let reserve = |bytes: usize| {
-        budget.clone().try_acquire_many_owned(bytes as u32).map_err(|_| busy("too many large requests are in progress"))
-    };
     let collect = async {
-        let (mut bytes, mut reserved) = (Vec::new(), reserve(0)?);
+        let (mut bytes, mut reserved) = (Vec::new(), budget.reserve(0).await?);
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| bad_body("the body is incomplete", Code::BadRecord))?;
             let Some(data) = frame.data_ref() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            reserved.merge(reserve(data.len())?);
+            reserved.merge(budget.reserve(data.len()).await?);
             bytes.extend_from_slice(data);
         }
         Ok((bytes, reserved))
     };
-    timeout(RECEIVE_TIMEOUT, collect).await.unwrap_or_else(|_| {
+    let give_way = async {
+        sleep(SLOW_UPLOAD).await;
+        budget.shortage.notified().await;
+    };
+    let received = tokio::select! {
+        biased;
+        received = timeout(RECEIVE_TIMEOUT, collect) => received,
+        () = give_way => return Err(too_many()),
+    };
+    received.unwrap_or_else(|_| {
         let message = format!("the body did not arrive within {} seconds", RECEIVE_TIMEOUT.as_secs());
         Err(error(StatusCode::REQUEST_TIMEOUT, Code::ClientLimit, message, "send smaller requests"))
     })
@@ -75,5 +117,23 @@ pub(super) fn decompress(headers: &HeaderMap, sent: Vec<u8>) -> Result<Vec<u8>, 
             "unsupported Content-Encoding",
             "use gzip or no compression",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use futures::{StreamExt, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stalled_upload_gives_its_memory_to_a_complete_one() {
+        let budget = BodyBudget::new(10);
+        let mut stalled = Body::from_stream(stream::iter([std::io::Result::Ok("12345678")]).chain(stream::pending()));
+        let mut whole = Body::from("1234");
+        let (stalled, whole) = tokio::join!(receive(&mut stalled, &budget), receive(&mut whole, &budget));
+        assert!(stalled.is_err());
+        assert_eq!(whole.ok().unwrap().0, b"1234");
     }
 }

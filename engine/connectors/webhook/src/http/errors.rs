@@ -25,6 +25,9 @@ pub(super) fn refused(table: &str, refusal: Refusal) -> HttpError {
             Diagnostic::new(Code::IngestUnavailable, message).hint(RETRY).into()
         }
         Refusal::JobBehind => busy(format!("table `{table}` receives rows faster than the job processes them")),
+        Refusal::VolumeFull => {
+            busy(format!("the log of table `{table}` has half of its volume's space, until the next checkpoint"))
+        }
         Refusal::LogFull => busy(format!("the log of table `{table}` has reached '{LOG_SIZE}', until the next checkpoint")),
         Refusal::KeyReused => {
             let message = format!("table `{table}` has accepted another body with this idempotency key");

@@ -18,6 +18,7 @@ use tiderace_access::{Access, HttpError, Login, refuse_cross_site};
 use tiderace_base::error::{Code, Diagnostic};
 use tokio::time::timeout;
 
+pub(crate) use self::body::BodyBudget;
 use self::errors::{error, refused, unconfirmed, unknown_table};
 use self::validate::validate;
 use crate::lock;

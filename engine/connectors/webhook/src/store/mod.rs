@@ -19,7 +19,7 @@ pub(crate) use self::resume::Cursor;
 use crate::keys::{KeyLimits, Keys};
 use crate::lock;
 use crate::options::LogSettings;
-use crate::queue::{Limits, Queue, Recovered};
+use crate::queue::{Limits, LogLimits, Queue, Recovered};
 use crate::record::{BODY_BYTES_MAX, Receipt, Record};
 
 /// The logs share one disk, and each takes at least a segment of it.
@@ -73,7 +73,14 @@ impl Store {
             log.release_before(manifest.checkpointed)?;
             recovered.log_bytes += log.entries.iter().map(|entry| entry.bytes).sum::<u64>();
         }
-        let limits = Limits { memory_bytes: options.memory_bytes, log_bytes: Some(options.log.bytes_max) };
+        let volume = folder.clone();
+        let free_bytes = move || {
+            let free = rustix::fs::statvfs(&volume).map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize));
+            // Each log may need a new segment at any moment.
+            free.saturating_sub((writers as u64 + 1) * SEGMENT_BYTES)
+        };
+        let log = LogLimits { bytes_max: options.log.bytes_max, free_bytes: Box::new(free_bytes) };
+        let limits = Limits { memory_bytes: options.memory_bytes, log: Some(log) };
         let mut store = Self {
             queue: Arc::new(Queue::new(limits, recovered)),
             backlog: Mutex::new(backlog(&logs, start.next)),

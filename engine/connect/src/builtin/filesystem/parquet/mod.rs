@@ -1,6 +1,7 @@
 //! Parquet files: a row group is a split. Columns are found by name and converted where nothing is lost; a row that does not fit
 //! is rejected on its own.
 
+mod calendar;
 mod convert;
 mod decode;
 mod footer;
@@ -14,6 +15,7 @@ use ::parquet::basic::Compression;
 use ::parquet::file::metadata::RowGroupMetaData;
 use arrow::datatypes::{DataType, Field, Fields, SchemaRef};
 
+pub use self::calendar::LegacyCalendar;
 use self::convert::find;
 pub use self::convert::fits;
 pub use self::decode::decode;
@@ -85,6 +87,7 @@ fn corrupt(error: &dyn std::fmt::Display) -> Failure {
 pub(crate) struct GroupReader {
     reader: ParquetRecordBatchReader,
     input: ParquetInput,
+    calendar: Option<LegacyCalendar>,
     /// For each column of the schema: its index in the reader's batches.
     indexes: Vec<Option<usize>>,
     schema: SchemaRef,
@@ -147,10 +150,12 @@ impl GroupReader {
         }
         let chunks = groups[range.clone()].iter().flat_map(|group| group.columns().iter().enumerate());
         input.select(chunks.filter(|(leaf, _)| mask.leaf_included(*leaf)).map(|(_, chunk)| chunk));
+        let calendar = LegacyCalendar::of(builder.metadata());
         let reader = builder.with_projection(mask).with_row_groups(range.collect()).with_batch_size(BATCH_ROWS).build();
         Ok(Self {
             reader: reader.map_err(|e| undecodable(&input, &e))?,
             input,
+            calendar,
             indexes,
             schema: Arc::clone(schema),
             origin,
@@ -175,7 +180,10 @@ impl GroupReader {
                 )),
             };
         };
-        let batch = batch.map_err(|e| undecodable(&self.input, &e))?;
+        let mut batch = batch.map_err(|e| undecodable(&self.input, &e))?;
+        if let Some(calendar) = self.calendar {
+            batch = calendar.convert(&batch, &self.origin).map_err(Failure::Other)?;
+        }
         let lines = (self.row as i64..).take(batch.num_rows()).collect();
         self.row += batch.num_rows() as u64;
         decode(&batch, &self.indexes, &self.schema, &self.origin, lines).map(Some).map_err(Failure::Other)

@@ -97,6 +97,8 @@ pub(super) fn parse_url(options: &Options, key: &str, text: &str) -> Result<Stri
 }
 
 async fn execute(client: Client, request: Request, action: &'static str) -> Result<Response, String> {
+    // Elsewhere a 404 means a wrong 'uri'. These requests follow one that the catalog has answered.
+    let is_known_path = request.url().path().contains("/namespaces");
     let mut stream = client.execute(request).await.map_err(|error| format!("the catalog is unreachable: {}", cause(error)))?;
     let mut response = Response { status: stream.status(), body: Vec::new(), action };
     while let Some(chunk) = stream.chunk().await.map_err(cause)? {
@@ -106,9 +108,18 @@ async fn execute(client: Client, request: Request, action: &'static str) -> Resu
         response.body.extend_from_slice(&chunk);
     }
     match response.status.as_u16() {
+        404 if is_known_path && !names_missing_object(&response.body) => {
+            Err(format!("a gateway in front of the catalog returned {}", response.reason()))
+        }
         408 | 429 | 500 | 502.. => Err(format!("the catalog returned {}", response.reason())),
         _ => Ok(response),
     }
+}
+
+/// Whether a response has a catalog's own exception for a missing table or namespace.
+fn names_missing_object(body: &[u8]) -> bool {
+    let body = String::from_utf8_lossy(body);
+    ["NoSuch", "NotFoundException", "does not exist"].iter().any(|words| body.contains(words))
 }
 
 fn unsendable(error: reqwest::Error) -> Diagnostic {

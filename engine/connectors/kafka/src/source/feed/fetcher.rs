@@ -19,7 +19,7 @@ use super::chunk::{Chunk, Scratch};
 use super::cursor::{Cursor, Rules};
 use super::lookup::Lookup;
 use super::{Feed, Read};
-use crate::client::REQUEST;
+use crate::client::{REQUEST, is_throttled_login};
 use crate::error::Result;
 use crate::login::Login;
 use crate::protocol::dialer::{Address, Dialer};
@@ -147,6 +147,7 @@ impl Fetcher {
     /// The failure's text, as an error if it is the reason to give up.
     fn tolerate(&mut self, failure: Failure) -> Result<String, String> {
         match (failure, &mut self.failures_left) {
+            (Failure::Login(reason), _) if is_throttled_login(&reason) => Ok(reason),
             (Failure::Unsupported(reason), _) | (Failure::Login(reason), Some(_)) | (Failure::Network(reason), Some(0)) => {
                 Err(reason)
             }
@@ -206,6 +207,14 @@ impl Fetcher {
             let Some(broker) = self.brokers.get_mut(&id) else { continue };
             match broker.receive(wait + timeout) {
                 Ok(Some((response, requested))) => {
+                    if response
+                        .responses
+                        .iter()
+                        .flat_map(|topic| &topic.partitions)
+                        .any(|data| data.preferred_read_replica.0 >= 0)
+                    {
+                        return Err("the brokers ask for fetches from followers".to_owned());
+                    }
                     self.accept(id, response, &requested);
                     return Ok(true);
                 }

@@ -9,7 +9,6 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::backoff::Backoff;
 use super::task::Task;
-use crate::client::REQUEST;
 use crate::protocol::Failure;
 use crate::protocol::connection::Connection;
 use crate::protocol::dialer::{Address, Dialer, METADATA_VERSION};
@@ -71,7 +70,7 @@ impl Lookup {
         self.task = Some(Task::start(&self.wakeup, move || {
             let address = address.ok_or_else(|| Failure::Unsupported("there is no bootstrap server".to_owned()))?;
             let mut connection = connection.map_or_else(|| dialer.connect(&address), Ok)?;
-            connection.call(&request, METADATA_VERSION, REQUEST).map(|response| (connection, response))
+            connection.call(&request, METADATA_VERSION, dialer.lookup_timeout()).map(|response| (connection, response))
         }));
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::task::Task;
-use crate::client::{Client, REQUEST, RETRY};
+use crate::client::{Client, RETRY};
 use crate::ffi::{self, Topic};
 use crate::protocol::Failure;
 use crate::source::wakeup::Wakeup;
@@ -45,7 +45,7 @@ impl TopicCheck {
             let (client, names) = (self.client.clone(), Vec::from_iter(expected.keys().cloned()));
             Task::start(&self.wakeup, move || {
                 let failed = |error| Failure::Network(format!("{}: cannot look up topics: {error}", client.context().brokers()));
-                ffi::describe(&client, &names, REQUEST).map_err(failed)
+                ffi::describe(&client, &names, client.lookup_timeout()).map_err(failed)
             })
         });
         let Some(result) = lookup.wait(wait) else { return false };

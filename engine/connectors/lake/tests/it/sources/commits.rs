@@ -111,6 +111,27 @@ fn a_changelog_follows_deletes_restores_and_rewrites_across_restarts() {
 }
 
 #[test]
+fn an_option_that_skips_deletes_can_be_added_to_a_job_with_state() {
+    for lake in empty_tables() {
+        append(&lake, 0..100);
+        let job = start(&followed(&lake)).unwrap();
+        await_rows(&job, 0..100);
+        job.stop().unwrap();
+        drop(job);
+        delete(&lake, 0, 0..25);
+        commit(&lake, &Commit { removed: vec![file_from(&lake, 50)], ..adding([]) });
+        append(&lake, 100..110);
+        let job = start(&followed(&lake).with("ignoreDeletes", true)).unwrap();
+        await_rows(&job, 0..110);
+        job.stop().unwrap();
+        drop(job);
+        commit(&lake, &Commit { removed: vec![file_from(&lake, 100)], ..adding([numbers(&lake, 100..105, GROUP_ROWS)]) });
+        append(&lake, 110..120);
+        await_rows(&start(&followed(&lake).with("skipChangeCommits", true)).unwrap(), 0..120);
+    }
+}
+
+#[test]
 fn a_recreated_table_or_a_missing_file_stops_the_job_until_it_is_restored() {
     for lake in empty_tables() {
         let source = read_and_stop(&lake);
