@@ -309,6 +309,7 @@ fn may_be_null(args: &[Expr], schema: &dyn ExprSchema) -> bool {
 
 fn has_fraction(expr: &Expr, schema: &dyn ExprSchema) -> bool {
     match expr.get_type(schema) {
+        _ if ["floor", "ceil", "trunc", "round"].iter().any(|name| arguments(expr, name).len() == 1) => false,
         Ok(DataType::Decimal128(_, scale)) => scale > 0,
         Ok(kind) => kind.is_floating(),
         Err(_) => false,

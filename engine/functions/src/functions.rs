@@ -11,6 +11,8 @@ pub use crate::datetime::cast::{
     TIME_TEXT, WRITTEN_TIME, as_written, list_text, read_instant, time_text, with_seconds, written_time,
 };
 #[doc(hidden)]
+pub use crate::datetime::convert::FLINK_UNIT;
+#[doc(hidden)]
 pub use crate::datetime::interval::{INTERVAL_DIVIDED, INTERVAL_LENGTH, INTERVAL_TEXT, INTERVAL_TIMES, JUSTIFY_INTERVAL};
 #[doc(hidden)]
 pub use crate::datetime::precision::{TIME_CUT, cuts_times, least_digits, time_cut};
@@ -22,13 +24,15 @@ pub use crate::flink::{FLINK_DIFFERENCES, FlinkDifference};
 #[doc(hidden)]
 pub use crate::guard::checked_call::CheckedCall;
 #[doc(hidden)]
+pub use crate::guard::interrupt::interruptible;
+#[doc(hidden)]
 pub use crate::guard::value_limit::{VALUE_BYTES_MAX, longest_value};
 #[doc(hidden)]
 pub use crate::json::clauses::json_options;
 #[doc(hidden)]
 pub use crate::json::construct::EMBEDDED as EMBEDDED_JSON;
 #[doc(hidden)]
-pub use crate::json::query::with_rounded_json;
+pub use crate::json::query::{json_text, with_rounded_json};
 #[doc(hidden)]
 pub use crate::number::cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, is_number_cast, number_cast};
 #[doc(hidden)]
@@ -43,6 +47,8 @@ pub use crate::registry::{FunctionDoc, list, register};
 pub use crate::registry::{REWRITTEN, builtin, date_part, pattern_says_zone};
 #[doc(hidden)]
 pub use crate::text::charsets::is_charset;
+#[doc(hidden)]
+pub use crate::text::flink_casts::{has_flink_text, padded_time};
 #[doc(hidden)]
 pub use crate::text::matcher::needs_backtracking;
 #[doc(hidden)]

@@ -47,6 +47,7 @@ fn own() -> impl Iterator<Item = &'static Function> {
         text::charsets::FUNCTIONS,
         text::encodings::FUNCTIONS,
         text::flink::FUNCTIONS,
+        text::flink_casts::FUNCTIONS,
         text::java_regex::FUNCTIONS,
         text::printf::FUNCTIONS,
         text::search::FUNCTIONS,

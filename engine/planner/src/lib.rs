@@ -62,7 +62,7 @@ mod user_functions;
 mod workarounds;
 
 use tiderace_base::{error, ids, time};
-use tiderace_connect::{connect, infer};
+use tiderace_connect::{connect, format, infer};
 use tiderace_functions::functions;
 use tiderace_operators::{operators, state};
 use tiderace_runtime::runtime;

@@ -23,7 +23,7 @@ pub use crate::user_functions::rust::{FunctionError, RustFunction, TableRows};
 #[doc(hidden)]
 pub mod served {
     pub use crate::batch::parameters::parameter_index;
-    pub use crate::batch::served::{PlannedQuery, QueryPlanner, Resolve, query_error};
+    pub use crate::batch::served::{CLIENT_TEXT, PlannedQuery, QueryPlanner, Resolve, query_error};
     pub use crate::optimize::budget::Budget;
     pub use crate::parse::literals::array_values;
 }

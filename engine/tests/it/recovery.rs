@@ -206,7 +206,10 @@ fn killed_again_and_again(cores: usize, count: u64, seed: u64) {
     let (kills, resumed) = run_to_the_end(&sql, folder.path(), cores, &mut random);
     println!("{kills} kills, {resumed} runs went on from a checkpoint");
     check(&rows, folder.path());
-    assert!(kills >= 2 && resumed >= 1, "it was too fast to be killed");
+    if kills < 2 || resumed == 0 {
+        assert!(count < 500_000, "it was too fast to be killed");
+        return killed_again_and_again(cores, 2 * count, seed);
+    }
     // The job has finished, so a restart does nothing.
     let found = find_checkpoint(&checkpoints(folder.path(), &sql), cores, 256).unwrap().unwrap();
     assert!(found.finished, "{found:?}");

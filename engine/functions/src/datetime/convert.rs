@@ -13,11 +13,13 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit, TimestampMicr
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
+use super::add::add_months;
 use super::cast::with_seconds;
 use super::pattern::{DAY_US, HOUR_US, Leniency, MINUTE_US, Pattern, SECOND_US, civil, day_of_year, iso_week, weekday};
 use super::zone::{Zones, out_of_range, zone_named};
 use crate::call::{Call, Function, INTERNAL, Text, as_time, error, error_with_hint, is_integer, is_text};
 use crate::error::Code;
+use crate::text::flink_casts::padded_time;
 use crate::text::substrings::Substrings;
 use crate::time::Zone;
 use crate::types::{timestamp, timestamp_ltz};
@@ -230,6 +232,16 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         volatility: Volatility::Immutable,
         types: time_and_pattern,
         eval: |call| format(call, |text| Pattern::java(text).map(Pattern::with_us_weeks)),
+    },
+    Function {
+        name: "flink_to_timestamp",
+        aliases: &[],
+        family: INTERNAL,
+        signature: "flink_to_timestamp(text, pattern)",
+        doc: "Ignores an offset. Text that doesn't fit the pattern is read as a SQL literal, or else is NULL.",
+        volatility: Volatility::Immutable,
+        types: |types| text_and_pattern(types, timestamp()).filter(|_| types.len() == 2),
+        eval: flink_to_timestamp,
     },
     Function {
         name: "try_unix_timestamp",
@@ -446,6 +458,23 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
     Ok(times(out.finish(), call.return_type))
 }
 
+fn flink_to_timestamp(call: &Call<'_>) -> Result<ArrayRef> {
+    let (texts, pattern_texts) = (call.text(0)?, call.text(1)?);
+    let (mut patterns, mut out) = (Patterns::new(Pattern::either), TimestampMicrosecondArray::builder(call.rows));
+    for row in 0..call.rows {
+        let Some((text, pattern)) = texts.get(row).map(str::trim).zip(pattern_texts.get(row)) else {
+            out.append_null();
+            continue;
+        };
+        let as_literal = || {
+            let has_zone = text.matches('-').count() > 2 || text.contains(|c: char| c.is_alphabetic() || c == '+');
+            if has_zone { None } else { read_time(padded_time(text).as_deref().unwrap_or(text), None) }
+        };
+        out.append_option(patterns.get(pattern)?.read_with(text, Leniency::LocalTime).or_else(as_literal));
+    }
+    Ok(Arc::new(out.finish()))
+}
+
 fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     if is_text(&call.data_type(0)) {
@@ -542,7 +571,9 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
         let (from, to) = (from.value(row), to.value(row));
         let singular = unit.strip_suffix(['s', 'S']).unwrap_or(unit).to_ascii_uppercase();
         let fixed = |unit_us: i64| to.checked_sub(from).map(|between| between / unit_us);
-        let value = match singular.as_str() {
+        let (singular, is_flink) = singular.strip_prefix(FLINK_UNIT).map_or((singular.as_str(), false), |unit| (unit, true));
+        let months = || months_between(from, to, is_flink);
+        let value = match singular {
             "MICROSECOND" => fixed(1),
             "MILLISECOND" => fixed(1_000),
             "SECOND" => fixed(SECOND_US),
@@ -550,9 +581,9 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
             "HOUR" => fixed(HOUR_US),
             "DAY" => fixed(DAY_US),
             "WEEK" => fixed(7 * DAY_US),
-            "MONTH" => Some(months_between(from, to)),
-            "QUARTER" => Some(months_between(from, to) / 3),
-            "YEAR" => Some(months_between(from, to) / 12),
+            "MONTH" => Some(months()),
+            "QUARTER" => Some(months() / 3),
+            "YEAR" => Some(months() / 12),
             _ => {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
@@ -566,15 +597,19 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()) as Arc<Int64Array>)
 }
 
+/// Before a unit of `timestampdiff`, it makes a month whole at the end of a shorter one, as in Flink.
+pub const FLINK_UNIT: &str = "FLINK ";
+
 /// Whole months from one time to another; negative if `to` is earlier.
-fn months_between(from: i64, to: i64) -> i64 {
+fn months_between(from: i64, to: i64, is_flink: bool) -> i64 {
     if to < from {
-        return -months_between(to, from);
+        return -months_between(to, from, is_flink);
     }
     let place = |time: i64| {
         let (year, month, day) = civil(days(time));
         (year * 12 + month, (day - 1) * DAY_US + time.rem_euclid(DAY_US))
     };
     let ((from_month, from_rest), (to_month, to_rest)) = (place(from), place(to));
-    to_month - from_month - i64::from(to_rest < from_rest)
+    let months = to_month - from_month;
+    months - i64::from(if is_flink { add_months(from, months).is_none_or(|moved| to < moved) } else { to_rest < from_rest })
 }

@@ -105,6 +105,8 @@ pub(crate) enum Leniency {
     Offsets,
     /// Offsets, and anything after the time.
     Prefix,
+    /// Offsets, which are then ignored.
+    LocalTime,
 }
 
 /// A parsed pattern.
@@ -525,6 +527,7 @@ impl Pattern {
             None => days_from_civil(year, month, day),
         };
         let of_day = hour * HOUR_US + minute * MINUTE_US + second * SECOND_US + micros;
+        let offset_us = if leniency == Leniency::LocalTime { 0 } else { offset_us };
         days.checked_mul(DAY_US)?.checked_add(of_day - offset_us)
     }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, BooleanBuilder, StringViewBuilder};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::logical_expr::{ScalarUDF, Volatility};
+use datafusion::logical_expr::{Expr, ScalarUDF, Volatility};
+use datafusion_functions_json::udfs;
 
 use super::path::Path;
 use super::text::has_duplicate_keys;
@@ -104,6 +105,16 @@ const ROUNDING: &[Function] = &[
 pub fn with_rounded_json(function: &ScalarUDF) -> Option<ScalarUDF> {
     let rounding = ROUNDING.iter().find(|rounding| rounding.name == function.name())?;
     Some(ScalarUDF::from(Builtin::new(rounding))).filter(|rounding| rounding != function)
+}
+
+/// The JSON text of a result of `->`, which is a union of all JSON types.
+#[must_use]
+pub fn json_text(value: Expr) -> Expr {
+    match value {
+        // This keeps the digits of numbers.
+        Expr::ScalarFunction(call) if call.name() == "json_get" => udfs::json_get_json_udf().call(call.args),
+        other => udfs::json_union_to_text_udf().call(vec![other]),
+    }
 }
 
 /// Calls `each` with each row's index, its path and the value there; with `None` if the JSON or the path is NULL.

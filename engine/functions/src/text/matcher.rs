@@ -231,6 +231,7 @@ impl Matcher {
 
     /// The first match at or after `from`, which is moved past it.
     pub(super) fn next(&mut self, text: &str, from: &mut usize) -> Result<Option<Range<usize>>> {
+        crate::guard::interrupt::check()?;
         let is_found = *from <= text.len() && self.search(text, *from)?;
         let Some(found) = self.group(0).filter(|_| is_found) else { return Ok(None) };
         // `\K` in a look-behind can move the start into the previous match.

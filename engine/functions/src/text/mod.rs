@@ -3,6 +3,7 @@
 pub(crate) mod charsets;
 pub(crate) mod encodings;
 pub(crate) mod flink;
+pub(crate) mod flink_casts;
 pub(crate) mod hash;
 pub(crate) mod java_regex;
 pub(crate) mod matcher;

@@ -72,6 +72,16 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         eval: split,
     },
     Function {
+        name: "instr_from",
+        aliases: &[],
+        family: INTERNAL,
+        signature: "instr_from(text, part, start [, n])",
+        doc: "INSTR with three or four arguments.",
+        volatility: Volatility::Immutable,
+        types: |types| takes(types, &[TEXT, TEXT, INTEGER, INTEGER], 1, DataType::Int32),
+        eval: |call| call.map_to_integer(&mut |row| Ok(instr(row.text(0), row.text(1), row.integer(2), row.integer_or(3, 1)))),
+    },
+    Function {
         name: "locate_from",
         aliases: &[],
         family: INTERNAL,
@@ -155,4 +165,19 @@ fn like_escape(call: &Call<'_>) -> Result<ArrayRef> {
         }
         Ok(true)
     })
+}
+
+/// The position of the `nth` occurrence of `part` from `start` on; a negative `start` searches backwards from the end. 0 if there
+/// is none, and NULL if `nth` is below 1.
+fn instr(text: &str, part: &str, start: i64, nth: i64) -> Option<i64> {
+    let skipped = usize::try_from(nth.checked_sub(1)?).ok()?;
+    let mut places = Vec::from_iter(text.char_indices().zip(1_i64..).map(|((at, _), place)| (at, place)));
+    let last = (places.len() as i64 + 2 - part.chars().count() as i64).saturating_add(start);
+    places.retain(|(at, place)| {
+        text[*at..].starts_with(part) && if start < 0 { *place <= last } else { start > 0 && *place >= start }
+    });
+    if start < 0 {
+        places.reverse();
+    }
+    Some(places.get(skipped).map_or(0, |(_, place)| *place))
 }

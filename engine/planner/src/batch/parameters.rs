@@ -7,9 +7,12 @@ use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Result as PlanResult, ScalarValue, internal_err};
+use datafusion::common::{DFSchema, Result as PlanResult, ScalarValue, internal_err};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ExprSchemable, LogicalPlan, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility, lit,
+};
 use datafusion::prelude::SessionContext;
 use sqlparser::ast::{self, Query, Value, ValueWithSpan};
 
@@ -104,8 +107,35 @@ pub(super) fn infer(plan: &LogicalPlan, types: &mut [Option<DataType>]) -> PlanR
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_nested(|node| node.apply_exprs(|expr| expr.apply(|part| visit(part, matches!(node, LogicalPlan::Limit(_))))))
-        .map(drop)
+    plan.apply_nested(|node| node.apply_exprs(|expr| expr.apply(|part| visit(part, matches!(node, LogicalPlan::Limit(_))))))?;
+    plan.apply_nested(|node| {
+        let schema = merge_schema(&node.inputs());
+        node.apply_exprs(|expr| {
+            expr.apply(|part| {
+                infer_alternatives(part, &schema, types);
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    })
+    .map(drop)
+}
+
+/// Gives a parameter the type of the values among which `expr` chooses it. As text, it would be rounded to that type.
+fn infer_alternatives(expr: &Expr, schema: &DFSchema, types: &mut [Option<DataType>]) {
+    let values: Vec<&Expr> = match expr {
+        Expr::ScalarFunction(call) if matches!(call.name(), "coalesce" | "nvl" | "nullif" | "greatest" | "least") => {
+            call.args.iter().collect()
+        }
+        Expr::Case(case) => case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).map(AsRef::as_ref).collect(),
+        _ => return,
+    };
+    for value in &values {
+        if let Expr::Placeholder(placeholder) = value
+            && let Some(slot @ None) = index_of(&placeholder.id).and_then(|index| types.get_mut(index))
+        {
+            *slot = values.iter().filter_map(|other| other.get_type(schema).ok()).find(|kind| !kind.is_null());
+        }
+    }
 }
 
 /// Replaces the calls by `values`.

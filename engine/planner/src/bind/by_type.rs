@@ -1,16 +1,18 @@
 //! Plans the operators of [`ByType`].
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use datafusion::common::utils::list_ndims;
 use datafusion::common::{DFSchema, Result};
 use datafusion::functions::expr_fn::{greatest, trunc};
 use datafusion::functions_nested::expr_fn::{array_length, cardinality};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, try_cast};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, cast, lit, try_cast};
 
-use crate::functions::builtin;
+use super::date_interval::is_whole_days;
+use super::time::precision::digits;
+use crate::functions::{INTERVAL_TIMES, builtin, has_flink_text};
 use crate::normalize::flink::by_type::ByType;
-use crate::parse::types::timestamp;
+use crate::parse::types::{timestamp, with_time_digits};
 
 #[derive(Debug)]
 pub(crate) struct TypedRewrites;
@@ -22,6 +24,7 @@ impl ExprPlanner for TypedRewrites {
         Ok(PlannerResult::Planned(match rewrite {
             ByType::ArrayOverload => array_overload(value, schema)?,
             ByType::Subscripts => without_negative_subscripts(value),
+            ByType::Moved => moved(value, schema)?,
             ByType::IntegerResult => match other.get_type(schema)? {
                 kind if kind.is_integer() => cast(trunc(vec![value]), kind),
                 _ => value,
@@ -43,11 +46,31 @@ fn convert(rewrite: ByType, value: Expr, other: Expr, schema: &DFSchema) -> Resu
         (ByType::Text, kind) if kind.is_floating() => {
             datafusion::functions::expr_fn::nullif(builtin("format_string")?.call(vec![lit("%s"), value]), lit("null"))
         }
+        (ByType::Padded, kind) if kind.is_string() => builtin("flink_padded_time")?.call(vec![value]),
+        (ByType::NestedText, kind) if kind.is_nested() && has_flink_text(&kind) => {
+            builtin("flink_nested_text")?.call(vec![value])
+        }
         (ByType::Time, kind) if kind.is_string() => try_cast(value, timestamp()),
         (ByType::Cardinality, DataType::List(_)) => cast(array_length(value), DataType::Int32),
         (ByType::Cardinality, _) => cast(cardinality(value), DataType::Int32),
         _ => value,
     })
+}
+
+fn moved(sum: Expr, schema: &DFSchema) -> Result<Expr> {
+    let Expr::BinaryExpr(BinaryExpr { left: time, right, .. }) = &sum else { return Ok(sum) };
+    let Expr::ScalarFunction(call) = right.as_ref() else { return Ok(sum) };
+    let (INTERVAL_TIMES, [interval, count]) = (call.name(), call.args.as_slice()) else { return Ok(sum) };
+    if !count.get_type(schema)?.is_integer() {
+        return Ok(sum);
+    }
+    let is_date = matches!(time.as_ref(), Expr::Cast(date) if date.expr.get_type(schema)? == DataType::Date32);
+    if is_date && is_whole_days(interval) {
+        return Ok(cast(sum, DataType::Date32));
+    }
+    let Some(digits) = digits(&(time.as_ref().clone() + interval.clone()), schema) else { return Ok(sum) };
+    let field = with_time_digits(Field::new("", time.get_type(schema)?, true), digits);
+    Ok(Expr::Cast(Cast { expr: Box::new(sum), field: field.into() }))
 }
 
 fn array_overload(expr: Expr, schema: &DFSchema) -> Result<Expr> {

@@ -16,21 +16,24 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::type_coercion::binary::{BinaryTypeCoercer, type_union_resolution};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, TryCast, Union, Values,
+    BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, TryCast, Union, Values, binary_expr,
+    lit,
 };
 use datafusion::optimizer::analyzer::type_coercion::{TypeCoercion, TypeCoercionRewriter};
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
+use super::json_columns::is_declared_json;
 use super::text_literals;
 use crate::expr::column_at;
 use crate::expr::kept_names::keep_names;
-use crate::expr::number_types::{By, Side, arithmetic, compared, cut, float_of};
+use crate::expr::number_types::{By, Side, arithmetic, averaged, compared, cut, float_of};
 use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 use crate::tree::{PlanWalk, Walk};
 use crate::workarounds::nvl_types;
+use crate::workarounds::repeated_arguments::computed_once;
 use crate::workarounds::row_casts;
 
 /// Functions that return or combine their arguments, which therefore need a common type.
@@ -188,7 +191,7 @@ impl Types<'_> {
                 };
                 let expr = self.together(self.length_of_list(expr)?)?;
                 let expr = TypeCoercionRewriter::new(self.schema).f_up(expr)?.data;
-                let expr = self.computed(self.rounding(expr)?)?;
+                let expr = computed_once(self.computed(self.rounding(expr)?)?, self.rules)?;
                 let kind = expr.get_type(self.schema)?;
                 Ok((expr, kind))
             }
@@ -348,6 +351,18 @@ impl Types<'_> {
                 Expr::InList(list)
             }
             Expr::Case(case) => self.case(case)?,
+            // DataFusion's cast keeps the mark of a JSON column; an operator drops it.
+            Expr::Cast(cast) if self.is_json_to_text(&cast) => {
+                binary_expr(Expr::Cast(cast), Operator::StringConcat, lit(ScalarValue::Utf8View(Some(String::new()))))
+            }
+            Expr::AggregateFunction(mut call) if call.func.name() == "avg" => {
+                self.narrow_for_average(&mut call.params.args)?;
+                Expr::AggregateFunction(call)
+            }
+            Expr::WindowFunction(mut call) if call.fun.name() == "avg" => {
+                self.narrow_for_average(&mut call.params.args)?;
+                Expr::WindowFunction(call)
+            }
             Expr::Cast(Cast { expr, field }) => Expr::Cast(Cast { expr: self.by_position(expr, field.data_type())?, field }),
             Expr::TryCast(TryCast { expr, field }) => {
                 Expr::TryCast(TryCast { expr: self.by_position(expr, field.data_type())?, field })
@@ -385,13 +400,30 @@ impl Types<'_> {
         })
     }
 
-    /// Prepares the operand of a cast, so that the fields of its ROWs are matched by position.
+    fn is_json_to_text(&self, cast: &Cast) -> bool {
+        *cast.field.data_type() == DataType::Utf8View
+            && !is_declared_json(&cast.field)
+            && cast.expr.to_field(self.schema).is_ok_and(|(_, field)| is_declared_json(&field))
+            && self.rules.uses(PlanRule::JsonValues)
+    }
+
+    /// An average keeps all integer digits of its argument, and a sum has 38. Like a quotient, it gives some up for a fraction.
+    fn narrow_for_average(&self, args: &mut [Expr]) -> Result<()> {
+        let [value] = args else { return Ok(()) };
+        let from = value.get_type(self.schema)?;
+        if let Some(to) = averaged(&from).filter(|_| self.rules.uses(PlanRule::AverageScale)) {
+            *value = converted(std::mem::take(value), &from, &to);
+        }
+        Ok(())
+    }
+
+    /// Prepares the operand of a cast, so that the fields of its ROWs are matched by position, unless they have the same names.
     fn by_position(&self, value: Box<Expr>, to: &DataType) -> Result<Box<Expr>> {
         if !to.is_nested() {
             return Ok(value);
         }
-        let renamed = row_casts::renamed(&value, &value.get_type(self.schema)?, to);
-        Ok(renamed.filter(|_| self.rules.uses(PlanRule::RowsByPosition)).map_or(value, Box::new))
+        let renamed = row_casts::renamed(&value, &value.get_type(self.schema)?, to, &mut |rule| self.rules.uses(rule));
+        Ok(renamed.map_or(value, Box::new))
     }
 
     /// Widens the value of LAG or LEAD if its type cannot hold the default.

@@ -26,6 +26,7 @@ use super::{join_marker, window_functions};
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::with_rounded_json;
+use crate::normalize::{any_element, dot_all, flink};
 use crate::operators::aggregate::AggregateFunction;
 use crate::parse::types;
 use crate::settings::edition::Edition;
@@ -140,10 +141,12 @@ impl Session {
     pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
         let rules = LogicalRules::of(&self.options);
         super::text_literals::decode_bytea(syntax, &rules)?;
-        if self.semantics == Semantics::Flink {
-            crate::normalize::flink::results::apply(syntax).map_err(external)?;
+        let is_flink = self.semantics == Semantics::Flink;
+        dot_all::apply(syntax, is_flink, &|| rules.uses(PlanRule::DotMatchesNewline)).map_err(external)?;
+        if is_flink {
+            flink::results::apply(syntax, &|| rules.uses(PlanRule::FlinkResults)).map_err(external)?;
         }
-        crate::normalize::any_element::expand(syntax, &|| rules.uses(PlanRule::ThreeValuedAny)).map_err(external)
+        any_element::expand(syntax, &|| rules.uses(PlanRule::ThreeValuedAny)).map_err(external)
     }
 
     /// `table.local-time-zone`.

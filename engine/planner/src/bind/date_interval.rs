@@ -69,7 +69,7 @@ fn scaled(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBin
     Ok(PlannerResult::Planned(builtin(function)?.call(vec![interval, number])))
 }
 
-fn is_whole_days(interval: &Expr) -> bool {
+pub(super) fn is_whole_days(interval: &Expr) -> bool {
     const DAY_NS: i64 = 86_400_000_000_000;
     match literal(interval) {
         Some(ScalarValue::IntervalMonthDayNano(Some(span))) => span.nanoseconds % DAY_NS == 0,

@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 
+use arrow::datatypes::Schema;
 use sqlparser::ast::{AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, VisitorMut};
 
 use crate::parse::walk;
@@ -40,7 +41,7 @@ fn name_expression(item: &mut SelectItem) {
     }
     let has_name = match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => true,
-        // `x::INT` and `CAST(x AS INT)` are called `x`; UNNEST of a ROW gives several columns.
+        // `x::INT` and `CAST(x AS INT)` are called like `x`; UNNEST of a ROW gives several columns.
         Expr::Cast { expr, .. } => matches!(**expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)),
         Expr::Function(_) => lower == "count(*)" || lower.starts_with("unnest("),
         _ => false,
@@ -48,6 +49,24 @@ fn name_expression(item: &mut SelectItem) {
     if !has_name {
         *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', text), expr: expr.clone() };
     }
+}
+
+/// DataFusion calls `amount::INT` `orders.amount`. Returns such columns of `schema`, which is that of `query`, with their own
+/// names, where those are free.
+pub(crate) fn cast_columns(query: &Query, schema: &Schema) -> Vec<(usize, String)> {
+    let SetExpr::Select(select) = query.body.as_ref() else { return Vec::new() };
+    let column = |item: &SelectItem| {
+        let SelectItem::UnnamedExpr(Expr::Cast { expr, .. }) = item else { return None };
+        let name = match expr.as_ref() {
+            Expr::Identifier(name) => &name.value,
+            Expr::CompoundIdentifier(path) => &path.last()?.value,
+            _ => return None,
+        };
+        let own_names = schema.fields().iter().filter_map(|field| field.name().rsplit('.').next()).enumerate();
+        let found = Vec::from_iter(own_names.filter(|(_, own)| own.eq_ignore_ascii_case(name)));
+        if let [(at, own)] = found[..] { Some((at, own.to_owned())) } else { None }
+    };
+    select.projection.iter().filter_map(column).collect()
 }
 
 struct Namer;

@@ -11,6 +11,7 @@ pub(crate) mod date_interval;
 pub(crate) mod field_access;
 pub(crate) mod field_names;
 pub(crate) mod join_marker;
+pub(crate) mod json_columns;
 pub(crate) mod large;
 pub(crate) mod letter_case;
 pub(crate) mod series;

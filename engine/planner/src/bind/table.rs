@@ -16,7 +16,7 @@ use super::large::stepwise::{analyze, to_be_inlined};
 use super::letter_case;
 use super::time::TimeRules;
 use super::time::precision::digits;
-use super::{constants, table_check};
+use super::{constants, json_columns, table_check};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::{Connector, Options, table_options};
 use crate::diagnostics::diagnose;
@@ -26,6 +26,8 @@ use crate::normalize::synonyms;
 use crate::parse::types::{data_type_name, with_time_digits};
 use crate::parse::walk;
 use crate::settings::OnError;
+use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 use crate::tree::Walk;
 
 /// A table of the catalog with its expressions planned.
@@ -43,8 +45,8 @@ pub(crate) struct PlannedTable {
     pub on_error: Option<OnError>,
     /// `scan.watermark.*`; not read for a table without a watermark.
     pub alignment: Alignment,
-    /// `table.exec.source.cdc-events-duplicate`.
-    pub changes_repeat: bool,
+    /// `table.exec.source.cdc-events-duplicate`, if it is set.
+    pub changes_repeat: Option<bool>,
 }
 
 /// The `scan.watermark.*` options.
@@ -79,8 +81,15 @@ impl Alignment {
 
 impl PlannedTable {
     /// Plans a table's expressions. The name of a column means a physical column or one computed before it.
-    pub(crate) fn new(session: &Session, def: TableDef) -> Result<Self> {
+    pub(crate) fn new(session: &Session, mut def: TableDef) -> Result<Self> {
         let span = def.span;
+        for column in &mut def.columns {
+            if let Some(marked) = json_columns::for_table(&column.field, &def.options)
+                && LogicalRules::of(session.options()).uses(PlanRule::JsonValues)
+            {
+                column.field = marked;
+            }
+        }
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut computed: Vec<Option<Expr>> = Vec::new();
         // Physical columns may be declared after computed ones that read them.
@@ -171,7 +180,7 @@ impl PlannedTable {
             Some(_) => Alignment::read(&def.options).map_err(|e| in_table(e, &def.name, span))?,
             None => Alignment::default(),
         };
-        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: false })
+        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: None })
     }
 }
 
@@ -293,6 +302,12 @@ pub(crate) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::Co
     };
     let connector = def.options.connectors().require(name);
     connector.map(Connector::spec).map_err(|error| error.at(def.options.span("connector").unwrap_or(def.span)))
+}
+
+pub(crate) fn is_debezium(options: &Options) -> bool {
+    options
+        .iter()
+        .any(|(key, name)| matches!(key, "format" | "value.format") && name.to_ascii_lowercase().starts_with("debezium"))
 }
 
 fn connector_names(def: &TableDef) -> String {

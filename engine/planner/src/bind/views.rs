@@ -18,8 +18,10 @@ use super::large::stepwise::analyze;
 use crate::diagnostics::external;
 use crate::error::Span;
 use crate::normalize::size::{STEPS_MAX, too_large};
+use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 use crate::time::Zone;
-use crate::tree::PlanWalk;
+use crate::tree::{PlanWalk, Walk};
 
 /// A view as other queries read it.
 #[derive(Debug)]
@@ -119,7 +121,21 @@ pub(crate) fn first_unproven<T>(plan: &LogicalPlan, each: &mut impl FnMut(&View)
 
 /// Replaces each view reference in an analyzed plan with the view's plan.
 pub(crate) fn expanded(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
-    expand(plan, config, zone).map(|(plan, _)| plan)
+    let (plan, _) = expand(plan, config, zone)?;
+    Ok(without_order(plan, false, false, &LogicalRules::of(config))?.data)
+}
+
+/// Removes the `ORDER BY` that ends a view, unless a `LIMIT` above it depends on the order.
+fn without_order(plan: LogicalPlan, ends_view: bool, is_limited: bool, rules: &LogicalRules) -> Result<Transformed<LogicalPlan>> {
+    let (ends_view, is_limited) = match &plan {
+        LogicalPlan::Sort(sort) if ends_view && !is_limited && sort.fetch.is_none() && rules.uses(PlanRule::UnorderedViews) => {
+            return Ok(Transformed::yes(without_order(sort.input.as_ref().clone(), true, false, rules)?.data));
+        }
+        LogicalPlan::SubqueryAlias(_) => (true, is_limited),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => (ends_view, is_limited),
+        other => (false, matches!(other, LogicalPlan::Limit(_))),
+    };
+    plan.map_children(|input| without_order(input, ends_view, is_limited, rules))
 }
 
 fn expand(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<(LogicalPlan, usize)> {

@@ -34,6 +34,7 @@ use crate::operators::chain::{FusedChain, Step};
 use crate::tree::Walk;
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
+use crate::workarounds::repeated_arguments::LazyCoalesce;
 use crate::workarounds::{compared_floats, rewritten_calls};
 
 /// A stateless step over a stream, still in logical form.
@@ -63,7 +64,8 @@ pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
             }
             return Ok(Transformed::yes(CheckedNegative::instead_of(negative)));
         }
-        if let Some(checked) = TrueIfError::instead_of(&part).or_else(|| CheckedCall::around(&part)) {
+        let lazy = TrueIfError::instead_of(&part).or_else(|| LazyCoalesce::instead_of(&part));
+        if let Some(checked) = lazy.or_else(|| CheckedCall::around(&part)) {
             return Ok(Transformed::yes(checked));
         }
         if let Some(scaled) = ScaledColumn::instead_of(&part, schema.as_arrow()) {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::SortOptions;
-use arrow::datatypes::FieldRef;
+use arrow::datatypes::{DataType, FieldRef};
 
 use super::flow::{Flow, clock_columns, conditions};
 use super::sources::{self, Effect};
@@ -275,7 +275,7 @@ fn of_side(side: usize, column: &Column) -> Column {
 
 /// The field of a column that gets its own from the node's schema.
 fn untyped() -> FieldRef {
-    std::sync::Arc::new(arrow::datatypes::Field::new("", arrow::datatypes::DataType::Null, true))
+    std::sync::Arc::new(arrow::datatypes::Field::new("", DataType::Null, true))
 }
 
 /// The table that a sink node writes.
@@ -292,10 +292,19 @@ fn table_rows(job: &JobPlan, table: &str, fields: &[FieldRef]) -> Flow {
             Some(ColumnSource::Metadata { key, is_virtual: _ }) => format!("metadata({})", quoted(key, '\'')),
             Some(ColumnSource::Physical | ColumnSource::Computed(_)) | None => name(field.name()),
         };
-        let column = Column::new(format!("{}.{own}{}", name(table), type_suffix(field.data_type())), field, []);
+        let json = flag(has_json(field), ":json");
+        let column = Column::new(format!("{}.{own}{}{json}", name(table), type_suffix(field.data_type())), field, []);
         Column { reads: Rc::new([(table.into(), field.name().as_str().into())].into()), ..column }
     };
     Flow { base: name(table).into(), columns: fields.iter().map(column).collect(), ..Flow::default() }
+}
+
+fn has_json(field: &FieldRef) -> bool {
+    match field.data_type() {
+        DataType::List(inner) | DataType::Map(inner, _) => has_json(inner),
+        DataType::Struct(fields) => fields.iter().any(has_json),
+        _ => crate::format::columns::is_json(field),
+    }
 }
 
 fn values_text(rows: &RecordBatch) -> String {

@@ -29,6 +29,7 @@ use crate::stream::io::declared_length;
 use crate::user_functions::call::{Implementation, UserCall};
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
+use crate::workarounds::repeated_arguments::LazyCoalesce;
 
 /// A longer term is replaced by its digest. Otherwise terms would grow exponentially with the depth of a query.
 const TERM_BYTES_MAX: usize = 240;
@@ -279,6 +280,8 @@ impl<'c> Scope<'c> {
             of_children("negative")
         } else if expr.downcast_ref::<TrueIfError>().is_some() {
             of_children("true_if_error")
+        } else if expr.downcast_ref::<LazyCoalesce>().is_some() {
+            of_children("coalesce")
         } else {
             // Its own text has column names, so a mere renaming counts as a change. That errs on the safe side.
             of_children(&format!("other#{}", digest(&expr.to_string())))

@@ -105,6 +105,13 @@ fn quotient(one: Digits, other: Digits) -> DataType {
     decimal(before, cut_to_room(before, whole, QUOTIENT_SCALE_CUT_MIN))
 }
 
+/// The type to which a DECIMAL is narrowed if its average would have no room for the scale of a quotient.
+pub(crate) fn averaged(kind: &DataType) -> Option<DataType> {
+    let DataType::Decimal128(precision, scale) = *kind else { return None };
+    let before_max = i16::from(DIGITS_MAX) - QUOTIENT_SCALE_CUT_MIN;
+    (i16::from(precision) - i16::from(scale) > before_max).then(|| decimal(before_max, scale.into()))
+}
+
 fn product(one: Digits, other: Digits) -> (DataType, By) {
     let (before, whole) = (one.0 - one.1 + other.0 - other.1 + 1, one.1 + other.1);
     let behind = cut_to_room(before, whole, SCALE_CUT_MIN);

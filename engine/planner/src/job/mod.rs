@@ -17,7 +17,7 @@ use arrow::temporal_conversions::timestamp_us_to_datetime;
 
 use self::results::QueryResult;
 use crate::catalog::ColumnSource;
-use crate::error::{Diagnostic, Span};
+use crate::error::{Code, Diagnostic, Span};
 use crate::explain::analyze::Analysis;
 use crate::explain::{self, ExplainFormat};
 use crate::operators::materialize::ViewHandle;
@@ -53,8 +53,10 @@ pub struct JobPlan {
     /// The tables that it creates, in the order of their statements.
     pub tables: Vec<JobTable>,
     pub(crate) stream: StreamPlan,
-    /// The stream plan of version 1, if that differs.
+    /// The stream plan of the earliest version that accepts the job, if that differs.
     first_version: Option<StreamPlan>,
+    /// The versioned rules that were asked for, each with the first statement that did, if that is known.
+    rules_met: BTreeMap<PlanRule, Option<Span>>,
     edition: Edition,
     version: PlanVersion,
     /// Whether the job sets `plan.version`.
@@ -157,6 +159,20 @@ impl JobPlan {
     #[must_use]
     pub fn withheld_rules(&self) -> &[PlanRule] {
         &self.withheld
+    }
+
+    /// Notes on what the job's SQL meant in earlier plan versions, unless it sets `plan.version`.
+    #[must_use]
+    pub fn changed_meanings(&self) -> Vec<Diagnostic> {
+        let note = |(rule, span): (&PlanRule, &Option<Span>)| {
+            let (meaning, earlier) = (rule.earlier_meaning()?, rule.first_version().previous()?);
+            let hint = format!(
+                "a job with checkpoints of that version keeps its meaning; a new one gets it with SET 'plan.version' = '{earlier}'"
+            );
+            let message = format!("plan version {earlier} {meaning}; this job has the rule {}", rule.name());
+            Some(Diagnostic::new(Code::ChangedMeaning, message).hint(hint).at(*span))
+        };
+        self.rules_met.iter().filter(|(rule, _)| !self.is_version_set && self.version.has(**rule)).filter_map(note).collect()
     }
 
     /// Whether both plans have the same operators, with the same parameters, keys and columns. Options of connectors are not compared.

@@ -84,12 +84,12 @@ fn the_setting_selects_a_version() {
     let stored = released_definition(Edition::Second, &sql);
     assert_eq!(plan(&format!("SET 'plan.version' = '1'; {sql}")).definition(), stored);
     assert_eq!(Planner::new().setting("plan.version", "1").plan(&sql).unwrap().definition(), stored);
-    assert_eq!(plan(&format!("SET 'plan.version' = '1'; RESET; {sql}")).version(), PlanVersion::NEWEST);
+    assert_eq!(plan(&format!("SET 'plan.version' = '1'; RESET; {sql}")).version().number(), 2);
 
     let moved = format!("SET 'plan.version' = '2'; {sql}");
     assert!(Planner::new().resume(&moved, &plan(&moved), |definition| definition == stored).unwrap().is_none());
     assert_ne!(plan(&moved).fingerprint(), plan(&sql).fingerprint());
-    for value in ["0", "3", "new"] {
+    for value in ["0", "4", "new"] {
         assert_eq!(Planner::new().setting("plan.version", value).plan(&sql).unwrap_err().0[0].code, Code::InvalidConfig);
     }
 }
@@ -106,7 +106,7 @@ fn jobs_that_version_1_accepts_are_still_accepted() {
         "{TABLE} SELECT /*+ STATE_TTL('j' = '1 h') */ s, count(*) FROM (SELECT x.window_start AS s FROM {join}) j GROUP BY s"
     );
     let planned = plan(&sql);
-    assert!(has(&planned, "WindowAggregate") && planned.version() == PlanVersion::NEWEST);
+    assert!(has(&planned, "WindowAggregate") && planned.version().number() == 2);
     assert!(matches!(&planned.notes[..], [note] if note.message.contains("STATE_TTL hint is not needed")), "{:?}", planned.notes);
 }
 
@@ -169,7 +169,7 @@ fn the_trace_has_each_pass_once_and_survives_an_error() {
         .filter_map(|line| line.strip_prefix("== ")?.split([' ', ':']).next())
         .filter(|name| *name != "apply_rules")
         .collect();
-    let expected = "normalize apply_semantics expand_aggregates expand_synonyms find_user_functions check_calls series_as_rows name_fields expand_stars resolve_letter_case \
+    let expected = "normalize split_group_keys apply_semantics expand_aggregates expand_synonyms find_user_functions check_calls series_as_rows name_fields expand_stars resolve_letter_case \
                     bind nullable_subqueries split_deep_expressions resolve_types expand_views \
                     guard_filtered_arguments fix_aggregate_results lift_time_joins order_first_and_last filter_before_partial_keys subqueries_to_joins \
                     distinct_on_to_rank select_after_limit hide_not_null guard_join_keys unpin_conditions restore_not_null stream";

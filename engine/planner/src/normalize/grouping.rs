@@ -1,16 +1,64 @@
 //! Normalizes `ROLLUP`, `CUBE` and `GROUPING SETS` into sets that the planner supports. Handles `ROLLUP ((a, b), c)`,
 //! `GROUPING SETS (ROLLUP (a), CUBE (b))`, `ROLLUP (1, 2)`, `GROUP BY ()`.
 
-use sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectItem, SetExpr, Value};
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectItem, SetExpr, Value, VisitorMut};
 
 use super::group_window::plain_call;
+use crate::error::{Code, Diagnostic, Result};
+use crate::parse::walk;
 
 /// PostgreSQL's column limit for a CUBE; longer ones stay as they are written.
 const CUBE_MAX: usize = 12;
+/// Planning takes memory for each set, and each row is copied for each.
+const SETS_MAX: usize = 1 << 15;
 
 /// Rewrites each SELECT of `query`, not those of its subqueries.
 pub(crate) fn rewrite(query: &mut Query) {
     body(&mut query.body);
+}
+
+/// Reads `GROUP BY (a, b)` as two keys, if `applies`.
+pub(crate) fn split_keys(query: &mut Query, applies: &dyn Fn() -> bool) {
+    struct Splitter<'a>(&'a dyn Fn() -> bool);
+    impl VisitorMut for Splitter<'_> {
+        type Break = ();
+
+        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+            if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
+                while let Some(at) = keys.iter().position(|key| matches!(key, Expr::Tuple(_))).filter(|_| self.0()) {
+                    if let Expr::Tuple(inner) = keys.remove(at) {
+                        keys.splice(at..at, inner);
+                    }
+                }
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    let _ = walk::tree_mut(query, &mut Splitter(applies));
+}
+
+/// How many grouping sets the keys of a GROUP BY stand for.
+pub(crate) fn count_sets(group_by: &GroupByExpr) -> usize {
+    let GroupByExpr::Expressions(keys, modifiers) = group_by else { return 1 };
+    let cube = |keys: usize| 2_usize.saturating_pow(keys as u32);
+    let of_key = |key: &Expr| match key {
+        Expr::Cube(parts) => cube(parts.len()),
+        Expr::Rollup(parts) => parts.len() + 1,
+        Expr::GroupingSets(sets) => sets.len(),
+        _ if modifiers.contains(&sqlparser::ast::GroupByWithModifier::Cube) => 2,
+        _ => 1,
+    };
+    keys.iter().map(of_key).fold(1, usize::saturating_mul)
+}
+
+pub(crate) fn check_size(select: &Select) -> Result<()> {
+    if count_sets(&select.group_by) <= SETS_MAX {
+        return Ok(());
+    }
+    Err(Diagnostic::new(Code::QueryTooLarge, format!("GROUP BY has more than {SETS_MAX} grouping sets"))
+        .hint("list those that you need in GROUPING SETS"))
 }
 
 fn body(set: &mut SetExpr) {

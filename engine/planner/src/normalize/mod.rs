@@ -7,6 +7,7 @@ pub(crate) mod array_query;
 pub(crate) mod balance;
 pub(crate) mod cast_names;
 pub(crate) mod distinct_on;
+pub(crate) mod dot_all;
 pub(crate) mod fetch;
 pub(crate) mod flink;
 pub(crate) mod format_date;

@@ -95,6 +95,7 @@ impl VisitorMut for Rewriter<'_> {
         standard_forms::rewrite_select(select);
         self.errors.extend(named_window::rewrite(select).err());
         self.errors.extend(distinct_on::rewrite(select).err());
+        self.errors.extend(grouping::check_size(select).err());
         ControlFlow::Continue(())
     }
 

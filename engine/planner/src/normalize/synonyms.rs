@@ -120,7 +120,7 @@ pub(crate) fn write_out_in_job(node: &mut impl VisitMut, is_defined: &dyn Fn(&st
     })
 }
 
-pub(super) fn replace(node: &mut impl VisitMut, replacement: impl Fn(&mut Expr) -> Result<Option<Expr>>) -> Result<()> {
+pub(crate) fn replace(node: &mut impl VisitMut, replacement: impl Fn(&mut Expr) -> Result<Option<Expr>>) -> Result<()> {
     let flow = walk::expressions_mut(node, |expr| {
         match replacement(expr) {
             Ok(Some(ours)) => *expr = ours,
@@ -232,7 +232,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
 }
 
 /// `template` with `arguments` for `$1`, `$2`, …, with the span of `call`.
-pub(super) fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
+pub(crate) fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
     if call.to_string().len() > CALL_BYTES_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("this call expands to more than {CALL_BYTES_MAX} bytes"))
             .hint("compute its arguments in a subquery"));

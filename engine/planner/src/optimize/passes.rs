@@ -27,8 +27,9 @@ use crate::bind::{self, choice, field_names, letter_case, series, star_names, te
 use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
-use crate::normalize::{aggregate_forms, any_element, synonyms};
+use crate::normalize::{aggregate_forms, any_element, dot_all, grouping, synonyms};
 use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 use crate::time::Zone;
 use crate::workarounds::{declared_not_null, empty_subquery, scalar_calls, unnest_keys};
 
@@ -63,8 +64,10 @@ const PASSES: &[Step] = {
     use Scope::{All, Batch, Jobs};
     use Step::{Pass, Syntax};
     &[
+        Syntax { name: "split_group_keys", phase: Functions, scope: All, run: split_group_keys },
         Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
         Syntax { name: "decode_bytea", phase: Functions, scope: Batch, run: |query, cx| text_literals::decode_bytea(query, &cx.rules()) },
+        Syntax { name: "match_line_ends", phase: Functions, scope: Batch, run: match_line_ends },
         Syntax { name: "expand_any", phase: Functions, scope: Batch, run: |query, _| any_element::expand(query, &|| true).map_err(external) },
         Syntax { name: "expand_aggregates", phase: Functions, scope: All, run: |query, _| aggregate_forms::expand(query).map_err(external) },
         Syntax { name: "expand_synonyms", phase: Functions, scope: All, run: expand_synonyms },
@@ -197,6 +200,15 @@ impl Context<'_> {
         }
         Ok(plan)
     }
+}
+
+fn split_group_keys(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    grouping::split_keys(query, &|| cx.rules().uses(PlanRule::KeysInParentheses));
+    Ok(())
+}
+
+fn match_line_ends(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    dot_all::apply(query, false, &|| cx.rules().uses(PlanRule::DotMatchesNewline)).map_err(external)
 }
 
 fn apply_semantics(query: &mut Query, cx: &Context<'_>) -> Result<()> {

@@ -13,6 +13,8 @@ use super::version::{PlanRule, PlanVersion};
 #[derive(Clone, Debug)]
 pub(crate) struct LogicalRules {
     pub version: PlanVersion,
+    /// Whether the plan is made only to be compared with that of a later version.
+    pub is_for_comparison: bool,
     met: Arc<Mutex<BTreeSet<PlanRule>>>,
 }
 
@@ -24,7 +26,11 @@ impl Default for LogicalRules {
 
 impl LogicalRules {
     pub(crate) fn new(version: PlanVersion) -> Self {
-        Self { version, met: Arc::default() }
+        Self { version, is_for_comparison: false, met: Arc::default() }
+    }
+
+    pub(crate) fn for_comparison(version: PlanVersion) -> Self {
+        Self { is_for_comparison: true, ..Self::new(version) }
     }
 
     /// The rules that `options` plan with.

@@ -132,7 +132,7 @@ pub const SETTINGS: &[OptionSpec] = &[
         kind: OptionType::Integer,
         default: None,
         required: false,
-        doc: "Version of the planner's rules, 1 or 2. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest.",
+        doc: "Version of the planner's rules, 1 to 3. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest.",
     },
     OptionSpec {
         key: "source.project",
@@ -207,9 +207,9 @@ pub const SETTINGS: &[OptionSpec] = &[
     OptionSpec {
         key: "table.exec.source.cdc-events-duplicate",
         kind: OptionType::Bool,
-        default: Some("false"),
+        default: None,
         required: false,
-        doc: "Whether changelog topics may contain duplicate events, as after a Debezium crash. The job then keeps the last row of each PRIMARY KEY.",
+        doc: "Whether changelog topics may contain duplicate events, as after a Debezium crash. The job then keeps the last row of each PRIMARY KEY. If unset, it does so for Debezium topics whose rows it groups, joins or stores.",
     },
     OptionSpec {
         key: "table.exec.source.idle-timeout",

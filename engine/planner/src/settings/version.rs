@@ -75,6 +75,26 @@ pub enum PlanRule {
     RepeatableOuterRows,
     /// Let a scalar subquery of a NOT NULL column be NULL if it has no row.
     NullableSubqueries,
+    /// Give the average of a DECIMAL at least twelve digits after the point.
+    AverageScale,
+    /// Keep a JSON column's values as JSON when they are read and written.
+    JsonValues,
+    /// Simplify a call only where its value stays the same, and draw a random argument once.
+    ExactCalls,
+    /// Let a dot in PostgreSQL's regular expressions match a line end.
+    DotMatchesNewline,
+    /// With `'sql.functions' = 'flink'`, sort NULLs, parse times and cast as Flink does.
+    FlinkResults,
+    /// Match the fields of two ROWs by name if they have the same names.
+    RowsByName,
+    /// Read `GROUP BY (a, b)` as `GROUP BY a, b`.
+    KeysInParentheses,
+    /// Ignore the `ORDER BY` of a view, unless a `LIMIT` depends on it.
+    UnorderedViews,
+    /// Compute a correlated subquery from the outer rows alone, without the subqueries before it.
+    IndependentSubqueries,
+    /// Count a change once that Debezium repeats.
+    RepeatedChanges,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -109,6 +129,16 @@ const RULES: &[(&str, u32, &str)] = &[
     ("three-valued-any", 2, "give NULL for x = ANY(array) if no element matches and one is NULL"),
     ("repeatable-outer-rows", 2, "do not compute a subquery from a second evaluation of volatile outer rows"),
     ("nullable-subqueries", 2, "let a scalar subquery of a NOT NULL column be NULL if it has no row"),
+    ("average-scale", 3, "give the average of a DECIMAL at least twelve digits after the point"),
+    ("json-values", 3, "keep a JSON column's values as JSON when they are read and written"),
+    ("exact-calls", 3, "simplify a call only where its value stays the same, and draw a random argument once"),
+    ("dot-matches-newline", 3, "let a dot in PostgreSQL's regular expressions match a line end"),
+    ("flink-results", 3, "with Flink's functions, sort NULLs, parse times and cast as Flink does"),
+    ("rows-by-name", 3, "match the fields of two ROWs by name if they have the same names"),
+    ("keys-in-parentheses", 3, "read GROUP BY (a, b) as GROUP BY a, b"),
+    ("unordered-views", 3, "ignore the ORDER BY of a view, unless a LIMIT depends on it"),
+    ("independent-subqueries", 3, "compute a correlated subquery without a copy of the subqueries before it"),
+    ("repeated-changes", 3, "count a change once that Debezium repeats"),
 ];
 
 /// The setting that selects a version.
@@ -123,7 +153,7 @@ impl PlanVersion {
     /// The version of Tiderace 0.1.0, and of checkpoints that record none.
     pub const FIRST: Self = Self(1);
     /// The version for new jobs.
-    pub const NEWEST: Self = Self(2);
+    pub const NEWEST: Self = Self(3);
 
     /// The version with this number, if there is one.
     #[must_use]
@@ -147,6 +177,11 @@ impl PlanVersion {
         (Self::FIRST.0..=Self::NEWEST.0).map(Self)
     }
 
+    /// The version before this one.
+    pub(crate) fn previous(self) -> Option<Self> {
+        Self::new(self.0 - 1)
+    }
+
     pub(crate) fn has(self, rule: PlanRule) -> bool {
         self >= rule.first_version()
     }
@@ -163,6 +198,20 @@ impl PlanRule {
     #[must_use]
     pub fn first_version(self) -> PlanVersion {
         PlanVersion(RULES[self as usize].1)
+    }
+
+    /// What earlier versions did instead, if a job may have relied on that.
+    pub(crate) fn earlier_meaning(self) -> Option<&'static str> {
+        Some(match self {
+            Self::RowsByPosition => "matched the fields of a ROW by name, and filled the others with NULL",
+            Self::SeriesAsRows => "returned an array for generate_series and json_object_keys",
+            Self::ValuesByEventTime => "took the least value for first_value, and the greatest for last_value",
+            Self::IfnullKeepsTypes => "returned a DOUBLE for ifnull of a DECIMAL, and a STRING for ifnull of a time",
+            Self::JsonValues => "read and wrote a JSON column as a STRING",
+            Self::DotMatchesNewline => "did not let a dot in a regular expression match a line end",
+            Self::RowsByName => "matched the fields of these ROWs by position",
+            _ => return None,
+        })
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod null_safe_keys;
 pub(crate) mod nvl_types;
 pub(crate) mod percentile;
 pub(crate) mod projection_below_limit;
+pub(crate) mod repeated_arguments;
 pub(crate) mod rewritten_calls;
 pub(crate) mod row_casts;
 pub(crate) mod scalar_calls;

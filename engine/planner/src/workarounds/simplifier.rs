@@ -9,6 +9,11 @@
 //! | `d * 0`, `d % 1` of a DECIMAL that can't be NULL | gives a 0 of another type; gives 0 for a fraction |
 //! | a CASE of conditions | turns it into AND and OR, which don't guard what can fail |
 //! | a comparison of constant floats | compares their bits; the operands are [normalized](super::compared_floats) first |
+//! | `regexp_like` | turns it into `~`, and goes on as above |
+//! | `floor(x) = 3` | turns it into a range, which draws a random `x` twice |
+//! | `log(a, a)`, `log(a, 1)`, `power(a, log(a, b))` | gives 1, 0 and `b`, also where the logarithm is undefined |
+//!
+//! The other functions that rewrite themselves keep their values, except for [`coalesce`](super::repeated_arguments).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,6 +22,7 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::utils::take_function_args;
 use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
@@ -57,7 +63,8 @@ impl OptimizerRule for ExactSimplifier {
             return self.0.rewrite(plan, config);
         }
         let (schema, names) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan));
-        let hidden = plan.clone().map_exprs(|expr| keep_names(&names, expr, &mut |expr| with_shields(expr, &schema)))?;
+        let rules = LogicalRules::of(&config.options());
+        let hidden = plan.clone().map_exprs(|expr| keep_names(&names, expr, &mut |expr| with_shields(expr, &schema, &rules)))?;
         let plain = self.0.rewrite(plan, config);
         if !hidden.transformed {
             return plain;
@@ -66,7 +73,7 @@ impl OptimizerRule for ExactSimplifier {
         let exprs =
             |plan: &LogicalPlan| plan.expressions().into_iter().map(|expr| expr.unalias_nested().data).collect::<Vec<_>>();
         let differs = !plain.as_ref().is_ok_and(|plain| exprs(&plain.data) == exprs(&exact));
-        if differs && LogicalRules::of(&config.options()).uses(PlanRule::ExactSimplification) {
+        if differs && rules.uses(PlanRule::ExactSimplification) {
             return Ok(Transformed::yes(exact));
         }
         plain
@@ -80,7 +87,7 @@ pub(crate) fn exactly(
     rules: &LogicalRules,
     simplify: impl Fn(Expr) -> Result<Expr>,
 ) -> Result<Expr> {
-    let hidden = with_shields(expr.clone(), schema)?;
+    let hidden = with_shields(expr.clone(), schema, rules)?;
     let plain = simplify(expr);
     if !hidden.transformed {
         return plain;
@@ -101,6 +108,7 @@ fn may_need_shields(expr: &Expr) -> bool {
     let step = |part: &Expr| match part {
         Expr::Cast(_) | Expr::TryCast(_) => part.any_column_refs(),
         Expr::InList(_) | Expr::Case(_) | Expr::Not(_) => true,
+        Expr::ScalarFunction(call) => matches!(call.name(), "regexp_like" | "floor" | "log" | "power"),
         Expr::BinaryExpr(binary) => {
             matches!(binary.op, Operator::Or | Operator::Multiply | Operator::Modulo)
                 || is_regex(binary.op)
@@ -111,13 +119,16 @@ fn may_need_shields(expr: &Expr) -> bool {
     expr.exists(|part| Ok(step(part) || compares_constants(part))).unwrap_or(true)
 }
 
-fn with_shields(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn with_shields(expr: Expr, schema: &DFSchema, rules: &LogicalRules) -> Result<Transformed<Expr>> {
     let mut lists = HashMap::new();
     count_lists(&expr, None, &mut lists)?;
     let repeated: Vec<Expr> = lists.into_iter().filter(|(_, count)| *count > 1).map(|(operand, _)| operand.clone()).collect();
     let expr = if repeated.is_empty() { Transformed::no(expr) } else { shield_lists(expr, None, &repeated)? };
-    let step =
-        |part| if compares_constants(&part) { with_normalized_operands(part, schema) } else { Ok(shield_step(part, schema)) };
+    let step = |part| match part {
+        _ if compares_constants(&part) => with_normalized_operands(part, schema),
+        Expr::ScalarFunction(call) => Ok(shield_call(call, rules)),
+        _ => Ok(shield_step(part, schema)),
+    };
     expr.transform_data(|expr| expr.transform_up(step))
 }
 
@@ -166,6 +177,24 @@ fn shield_step(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
         _ => return Transformed::no(expr),
     }
     Transformed::yes(expr)
+}
+
+fn shield_call(mut call: ScalarFunction, rules: &LogicalRules) -> Transformed<Expr> {
+    let varies = |expr: &Expr| expr.any_column_refs() || expr.is_volatile();
+    // The argument to hide, or else the whole call.
+    let hidden = match (call.name(), call.args.as_slice()) {
+        ("regexp_like", [text, pattern, ..]) if varies(text) && !is_safe_pattern(pattern) => Some(1),
+        ("floor", [value]) if value.is_volatile() => None,
+        ("log", [base, _]) if varies(base) => Some(1),
+        ("power", [_, Expr::ScalarFunction(inner)]) if inner.name() == "log" && inner.args.iter().any(varies) => Some(1),
+        _ => return Transformed::no(Expr::ScalarFunction(call)),
+    };
+    if !rules.uses(PlanRule::ExactCalls) {
+        return Transformed::no(Expr::ScalarFunction(call));
+    }
+    let Some(at) = hidden else { return Transformed::yes(shield(Expr::ScalarFunction(call), Volatility::Immutable)) };
+    call.args[at] = shield(std::mem::take(&mut call.args[at]), Volatility::Volatile);
+    Transformed::yes(Expr::ScalarFunction(call))
 }
 
 fn is_safe_pattern(pattern: &Expr) -> bool {
@@ -306,6 +335,7 @@ mod tests {
             ("n NOT IN (1, 2) OR n NOT IN (3, 4)", Some("true;true")),
             ("s ~ '.*'", Some("true;false")),
             (r"s ~ 'a\\b'", Some("false;")),
+            ("regexp_like(s, '.*')", Some("true;false")),
             ("n ^ n", Some("0;0")),
             ("coalesce(d, 0.5) % 1 = 0", Some("true;true")),
             ("CASE WHEN m <> 1 THEN 10 / (m - 1) > 1 ELSE false END", None),

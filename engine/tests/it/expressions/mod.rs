@@ -3,6 +3,7 @@
 mod aggregates;
 mod clocks;
 mod constant_arguments;
+mod corrections;
 mod flink_functions;
 mod flink_notes;
 mod functions;

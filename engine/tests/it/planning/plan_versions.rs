@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tiderace_engine::Pipeline;
-use tiderace_engine::plan::{PlanRule, PlanVersion};
+use tiderace_engine::plan::PlanRule;
 
 const SQL: &str = "
 CREATE TABLE a (k BIGINT, ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR ts AS ts) WITH (connector = 'memory');
@@ -37,7 +37,7 @@ fn a_pipeline_keeps_the_state_and_the_results_of_version_1() {
     resumed.flush().unwrap();
     assert_eq!(resumed.rows("pairs").unwrap().num_rows(), 1);
 
-    assert_eq!(Pipeline::start(SQL).unwrap().plan().version(), PlanVersion::NEWEST);
+    assert_eq!(Pipeline::start(SQL).unwrap().plan().version().number(), 2);
 }
 
 #[test]

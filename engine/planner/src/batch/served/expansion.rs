@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::execution::FunctionRegistry;
-use sqlparser::ast::{Expr, FunctionArguments, GroupByExpr, Query, Select, SelectItem, TableFactor, Visitor};
+use sqlparser::ast::{Expr, FunctionArguments, Query, Select, SelectItem, TableFactor, Visitor};
 
 use crate::error::{Code, Diagnostic, Result};
+use crate::normalize::grouping::count_sets;
 use crate::optimize::budget::metered::first_size_argument;
 use crate::optimize::budget::plan_size::{TERM_BYTES, TERMS_MAX, too_large};
 use crate::parse::{literals, names, walk};
@@ -63,9 +64,7 @@ impl Visitor for Expansion<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Diagnostic> {
-        if let GroupByExpr::Expressions(keys, _) = &select.group_by
-            && keys.iter().map(grouping_sets).fold(1, usize::saturating_mul) > GROUPING_SETS_MAX
-        {
+        if count_sets(&select.group_by) > GROUPING_SETS_MAX {
             return refuse(format!("GROUP BY has more than {GROUPING_SETS_MAX} grouping sets"), "list only those that you need");
         }
         self.star_copies *= star_copies(select);
@@ -120,15 +119,6 @@ fn row_fields(expr: &Expr) -> usize {
             _ => 0,
         },
         _ => 0,
-    }
-}
-
-fn grouping_sets(key: &Expr) -> usize {
-    match key {
-        Expr::Cube(parts) => 2_usize.saturating_pow(parts.len() as u32),
-        Expr::Rollup(parts) => parts.len() + 1,
-        Expr::GroupingSets(sets) => sets.len(),
-        _ => 1,
     }
 }
 

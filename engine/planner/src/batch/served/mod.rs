@@ -1,7 +1,9 @@
 //! Plans a client's query over the tables that a server provides. The session has no files, connectors, settings or variables.
 
+mod allowed;
+mod column_names;
+mod dialect;
 mod expansion;
-mod json_casts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sqlparser::ast::{Ident, ObjectNamePart, Query, TableFactor};
 
+pub use self::dialect::CLIENT_TEXT;
 use super::answer::to_diagnostic;
 use super::files::interruptible;
 use super::state::{logical, optimized, physical, rewrite_functions, runtime, session_state};
@@ -51,6 +54,7 @@ pub struct QueryPlanner {
 pub struct PlannedQuery {
     plan: LogicalPlan,
     parameters: Vec<DataType>,
+    postgres_names: Vec<Option<String>>,
 }
 
 impl PlannedQuery {
@@ -64,6 +68,12 @@ impl PlannedQuery {
     #[must_use]
     pub fn parameters(&self) -> &[DataType] {
         &self.parameters
+    }
+
+    /// For each column that is an expression without an alias, the name that PostgreSQL gives it.
+    #[must_use]
+    pub fn postgres_names(&self) -> &[Option<String>] {
+        &self.postgres_names
     }
 }
 
@@ -92,12 +102,13 @@ impl QueryPlanner {
         functions: &[Arc<ScalarUDF>],
         resolve: &mut Resolve<'_>,
     ) -> Result<PlannedQuery> {
-        let mut query = parse(sql)?;
+        let mut query = parse(sql, rewrite::statement)?;
         let context = self.empty_context().map_err(Diagnostic::internal)?;
         functions.iter().for_each(|function| context.register_udf(ScalarUDF::clone(function)));
         register_tables(&mut query, &context, resolve)?;
         numbers::write_out_numbers_of(&mut query);
         name_expressions(&mut query);
+        dialect::rewrite(&mut query);
         let mut types = declared.to_vec();
         types.resize(parameters::count(&query)?.max(declared.len()), None);
         if types.contains(&None)
@@ -106,7 +117,9 @@ impl QueryPlanner {
             parameters::infer(&plan, &mut types).map_err(Diagnostic::internal)?;
         }
         let parameters = types.iter_mut().map(|known| known.get_or_insert(DataType::Utf8View).clone()).collect();
-        Ok(PlannedQuery { plan: self.logical(&context, query, &types, sql)?, parameters })
+        let plan = self.logical(&context, query, &types, sql)?;
+        let postgres_names = column_names::of(&parse(sql, |_, _| Vec::new())?, plan.schema().fields().len());
+        Ok(PlannedQuery { plan, parameters, postgres_names })
     }
 
     /// The plan with its final types, which coercion may have changed.
@@ -152,6 +165,7 @@ impl QueryPlanner {
         let runtime = runtime()?;
         parameters::declare(&mut query, types, context);
         rewrite_functions(context, self.zone, &mut query).map_err(failed)?;
+        dialect::count_matches_interruptibly(&mut query)?;
         expansion::check(&query, context)?;
         let schema_of =
             |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
@@ -161,7 +175,12 @@ impl QueryPlanner {
         // `SELECT … INTO` and `WITH … INSERT` parse as queries.
         let reads_only = datafusion::prelude::SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
         reads_only.with_allow_statements(false).verify_plan(&plan).map_err(|_| not_a_query())?;
-        json_casts::unmark(plan).map_err(failed)
+        allowed::check(&plan)?;
+        let plan = crate::bind::json_columns::in_place_of_unions(plan, || true).map_err(failed)?;
+        match context.udf(CLIENT_TEXT) {
+            Ok(client_text) => dialect::with_client_text(plan, &client_text).map_err(failed),
+            Err(_) => Ok(plan),
+        }
     }
 }
 
@@ -179,11 +198,11 @@ fn not_a_query() -> Diagnostic {
     Diagnostic::new(Code::ReadOnly, "only a single query is allowed here").hint("to change the job, edit its SQL")
 }
 
-fn parse(sql: &str) -> Result<Query> {
+fn parse(sql: &str, normalize: script::Normalize) -> Result<Query> {
     // A client has no variables, so `${name}` stands for itself.
     let names = sql.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let unchanged: BTreeMap<_, _> = names.map(|name| (name.to_owned(), format!("${{{name}}}"))).collect();
-    let script = script::parse_up_to(sql, &unchanged, script::SHALLOW_MAX, true, rewrite::statement).into_result();
+    let script = script::parse_up_to(sql, &unchanged, script::SHALLOW_MAX, true, normalize).into_result();
     let script = script.map_err(|errors| errors.0.into_iter().next().unwrap_or_else(not_a_query))?;
     let [statement] = <[_; 1]>::try_from(script.statements).map_err(|_| not_a_query())?;
     let StatementKind::Query(StreamQuery { query, emit, .. }) = statement.kind else { return Err(not_a_query()) };

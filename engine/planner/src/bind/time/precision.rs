@@ -11,9 +11,10 @@ use super::is_text;
 use crate::expr::literal;
 use crate::functions::{AT_TIME_ZONE, DATE_ADD, DATE_SUBTRACT};
 use crate::parse::types::{PRECISION_METADATA, TIME_DIGITS_MAX, time_digits};
+use crate::workarounds::repeated_arguments::FIRST_NOT_NULL;
 
 /// Functions whose value is one of their arguments.
-const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "greatest", "least", "nullif"];
+const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "greatest", "least", "nullif", FIRST_NOT_NULL];
 /// Functions whose value is epoch time, which has millisecond precision.
 const PRESENT: &[&str] = &["now", "proctime", "localtimestamp", "current_timestamp", "current_row_timestamp"];
 

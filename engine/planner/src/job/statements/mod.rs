@@ -50,6 +50,8 @@ use crate::settings::{LengthPolicy, Settings, flink, roles, s3, text};
 use crate::stream::program::Program;
 use crate::time::Zone;
 
+const CHANGES_REPEAT: &str = "table.exec.source.cdc-events-duplicate";
+
 /// Where a query's rows go.
 #[derive(Clone)]
 enum Destination {
@@ -103,6 +105,10 @@ struct ScriptPlanner<'o> {
     tuning: Tuning,
     /// The versioned rules that had a chance to apply since this was last emptied.
     rules_met: RefCell<BTreeSet<PlanRule>>,
+    /// The logical rules that were asked for, each with the first statement that did.
+    logical_rules_met: BTreeMap<PlanRule, Option<Span>>,
+    /// For each view, the columns that have another name for clients than in the job, whose sinks must keep theirs.
+    client_names: HashMap<String, Vec<(usize, String)>>,
     program: Option<&'o dyn Program>,
     session: Session,
     array_uses: ArrayUses,
@@ -111,8 +117,8 @@ struct ScriptPlanner<'o> {
     catalog: Catalog,
     settings: Settings,
     assignments: Assignments,
-    /// Whether `SET` has chosen `checkpoint.interval`.
-    is_interval_set: bool,
+    /// The keys that `SET` has given a value.
+    set_keys: Vec<String>,
     tables: HashMap<String, PlannedTable>,
     sinks_of_own_columns: HashMap<String, QuerySink>,
     outputs: Vec<Output>,
@@ -172,7 +178,7 @@ fn plan_script(
     }
     let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
     let whole = Span { start: 0, end: text.len() };
-    let mut session = Session::new(edition, rules).map_err(|e| diagnose(&e, whole))?;
+    let mut session = Session::new(edition, rules.clone()).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
     session.semantics = Semantics::configured(&options.config);
     let mut array_uses = ArrayUses::default();
@@ -185,6 +191,8 @@ fn plan_script(
         compilation: Compilation::configured(&options.config),
         tuning: tuning::configured(&options.config),
         rules_met: RefCell::default(),
+        logical_rules_met: BTreeMap::new(),
+        client_names: HashMap::new(),
         program,
         session,
         array_uses,
@@ -193,7 +201,7 @@ fn plan_script(
         catalog: Catalog::default(),
         settings,
         assignments: Assignments::default(),
-        is_interval_set: false,
+        set_keys: Vec::new(),
         tables: HashMap::new(),
         sinks_of_own_columns: HashMap::new(),
         outputs: Vec::new(),
@@ -210,6 +218,9 @@ fn plan_script(
             let place = error.span.unwrap_or(statement.span);
             planner.reject(error.at(place));
             planner.broken.extend(defined_name(&statement.kind));
+        }
+        for rule in rules.met() {
+            planner.logical_rules_met.entry(rule).or_insert(Some(statement.span));
         }
     }
     Ok((planner.version_setting.or(options.version), planner.finish(whole)))
@@ -387,7 +398,7 @@ impl ScriptPlanner<'_> {
 
     fn set(&mut self, set: &ast::Set) -> Result<()> {
         self.settings.set(&set.key, &set.value, Some(set.key_span))?;
-        self.is_interval_set |= is_checkpoint_interval(&set.key);
+        self.set_keys.push(set.key.clone());
         tuning::set(&mut self.tuning, &set.key, &set.value);
         self.session.semantics = self.session.semantics.after(&set.key, &set.value);
         self.compilation = self.compilation.after(&set.key, &set.value);
@@ -398,10 +409,15 @@ impl ScriptPlanner<'_> {
         Ok(())
     }
 
+    /// Whether the job or its configuration sets such a key.
+    fn is_set(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.set_keys.iter().chain(self.options.config.keys()).any(|key| is_wanted(key))
+    }
+
     fn reset(&mut self, key: Option<&ast::Set>) -> Result<()> {
         let remaining = self.assignments.reset(key)?;
         self.settings = Settings::from_config(&self.options.config).map_err(|mut e| e.remove(0))?;
-        self.is_interval_set = false;
+        self.set_keys.clear();
         self.session.semantics = Semantics::configured(&self.options.config);
         self.compilation = Compilation::configured(&self.options.config);
         self.tuning = tuning::configured(&self.options.config);
@@ -429,7 +445,9 @@ impl ScriptPlanner<'_> {
     }
 
     fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
-        self.tables.values_mut().for_each(|table| table.changes_repeat = self.settings.changes_repeat);
+        let changes_repeat = self.is_set(|key| key.eq_ignore_ascii_case(CHANGES_REPEAT)).then_some(self.settings.changes_repeat);
+        self.tables.values_mut().for_each(|table| table.changes_repeat = changes_repeat);
+        let is_interval_set = self.is_set(is_checkpoint_interval);
         for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
         }
@@ -495,7 +513,7 @@ impl ScriptPlanner<'_> {
             );
         }
         match done {
-            Some(Versioned { done, version, withheld, first, warnings }) if self.errors.is_empty() => {
+            Some(Versioned { done, version, withheld, first, met, warnings }) if self.errors.is_empty() => {
                 for plan in &done.with_shared_views {
                     self.trace.step("share_views", plan.display_indent());
                 }
@@ -507,7 +525,7 @@ impl ScriptPlanner<'_> {
                 notes.extend(notes::nanoseconds(self.text));
                 notes.extend(notes::own_output(&done.graph));
                 notes.extend(self.setting_notes);
-                if !self.is_interval_set && !self.options.config.keys().any(|key| is_checkpoint_interval(key)) {
+                if !is_interval_set {
                     let preferred = done.graph.sinks().iter().filter_map(|(_, sink)| sink.checkpoint_interval()).max();
                     self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
                 }
@@ -523,6 +541,7 @@ impl ScriptPlanner<'_> {
                     tables: ordered_tables(self.tables),
                     stream: done.plan,
                     first_version: first,
+                    rules_met: met.into_iter().map(|rule| (rule, None)).chain(self.logical_rules_met).collect(),
                     edition: self.options.edition,
                     version,
                     is_version_set: self.version_setting.is_some(),

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 
 use super::assembly::Assembled;
 use super::{Destination, Output, QuerySink, ScriptPlanner};
-use crate::bind::table_check;
-use crate::bind::{session_call, table, window_call};
+use crate::bind::{json_columns, session_call, table, table_check, window_call};
 use crate::connect::memory::MemoryOutput;
 use crate::connect::{Options, SinkRef, TableSpec, connector, table_options};
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -109,7 +108,14 @@ impl ScriptPlanner<'_> {
                 keyed_sink::insert(builder, (&output.plan, stream), (target, columns), &emission, output.span)?;
             }
             Destination::OwnColumns { name } => {
-                let target = own_columns(name, &self.sinks_of_own_columns[name], display_schema(builder, &stream), self.program)?;
+                let (declared, shown) = (&self.sinks_of_own_columns[name], display_schema(builder, &stream));
+                let stored = |field: &FieldRef| {
+                    let marked = json_columns::for_table(field, &declared.options);
+                    marked.filter(|_| builder.uses(PlanRule::JsonValues)).unwrap_or_else(|| field.clone())
+                };
+                let schema =
+                    Schema::new_with_metadata(Vec::from_iter(shown.fields().iter().map(stored)), shown.metadata().clone());
+                let target = own_columns(name, declared, Arc::new(schema), self.program)?;
                 let columns: Vec<usize> = (0..target.schema.fields().len()).collect();
                 keyed_sink::insert(builder, (&output.plan, stream), (&target, &columns), &emission, output.span)?;
             }
@@ -152,7 +158,7 @@ impl ScriptPlanner<'_> {
                     let placed = builder.materialize(placed)?;
                     let placed = known_rows::checked(builder, placed)?;
                     let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
-                    let handle = ViewHandle::new(name.clone(), schema.clone());
+                    let handle = ViewHandle::new(name.clone(), self.with_client_names(name, &schema));
                     handle.start(builder.cores);
                     handle.set_key(placed.unique_keys.iter().min_by_key(|key| key.len()).cloned().unwrap_or_default());
                     done.views.insert(name.clone(), handle.clone());
@@ -169,6 +175,15 @@ impl ScriptPlanner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The columns of a materialized view as its clients know them.
+    fn with_client_names(&self, view: &str, schema: &SchemaRef) -> SchemaRef {
+        let mut fields = schema.fields().to_vec();
+        for (at, name) in self.client_names.get(view).into_iter().flatten() {
+            Arc::make_mut(&mut fields[*at]).set_name(name);
+        }
+        Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
     }
 
     /// Adds the nodes that follow all statements: merged sinks, and the paths for rejected rows and for the late rows of earlier

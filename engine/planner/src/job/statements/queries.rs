@@ -10,13 +10,15 @@ use super::{Destination, Output, PlannedQuery, ScriptPlanner};
 use crate::bind::choice::arrays;
 use crate::bind::large::{deep_syntax, wide_select};
 use crate::bind::views::{self, View};
-use crate::bind::{constants, letter_case};
+use crate::bind::{constants, json_columns, letter_case};
 use crate::diagnostics::trace::Trace;
 use crate::diagnostics::{diagnose, has_place, locate};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::optimize::passes::{self, Phase};
 use crate::parse::ast::{Insert, StreamQuery};
 use crate::parse::{names, tokens};
+use crate::settings::logical_rules::LogicalRules;
+use crate::settings::version::PlanRule;
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
 use crate::workarounds::conditions;
@@ -113,16 +115,11 @@ impl ScriptPlanner<'_> {
 
     pub(crate) fn query(&self, query: &StreamQuery, destination: Destination) -> Result<Output> {
         let planned = self.plan_query(&query.query, query.span)?;
-        let plan = self.optimize(planned.analyzed.clone(), query.emit.late_data_to.is_some(), query.span, self.trace)?;
+        let keeps_json = || LogicalRules::of(self.session.options()).uses(PlanRule::JsonValues);
+        let analyzed = json_columns::in_place_of_unions(planned.analyzed, keeps_json).map_err(|e| diagnose(&e, query.span))?;
+        let plan = self.optimize(analyzed.clone(), query.emit.late_data_to.is_some(), query.span, self.trace)?;
         Emission::from_clause(&query.emit)?;
-        Ok(Output {
-            plan,
-            analyzed: planned.analyzed,
-            emit: query.emit.clone(),
-            destination,
-            zone: self.session.zone(),
-            span: query.span,
-        })
+        Ok(Output { plan, analyzed, emit: query.emit.clone(), destination, zone: self.session.zone(), span: query.span })
     }
 
     pub(crate) fn insert(&self, insert: &Insert) -> Result<Output> {

@@ -7,7 +7,7 @@ use datafusion::logical_expr::LogicalPlan;
 
 use super::{Destination, Output, QuerySink, ScriptPlanner};
 use crate::bind::context::{Leaf, LeafKind, Relation};
-use crate::bind::field_names::name_expressions;
+use crate::bind::field_names::{cast_columns, name_expressions};
 use crate::bind::views::View;
 use crate::diagnostics::{diagnose, external};
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -57,6 +57,8 @@ impl ScriptPlanner<'_> {
         // Analysis determines time precisions, which are shown in the column types.
         let schema: SchemaRef = Arc::new(Schema::new(analyzed.schema().fields().iter().cloned().collect::<Vec<_>>()));
         let Some(name) = self.catalog.create_view(create, schema.clone())? else { return Ok(()) };
+        self.client_names
+            .insert(name.clone(), if create.columns.is_empty() { cast_columns(&query, &schema) } else { Vec::new() });
         match create.kind {
             ViewKind::View => {
                 // The view is validated when it is read, or at the end of the job's planning.

@@ -23,10 +23,16 @@ pub(crate) enum ByType {
     Cardinality,
     /// Give NULL for negative subscripts.
     Subscripts,
+    /// Add leading zeros to the fields of a time in a string.
+    Padded,
+    /// Write an ARRAY, MAP or ROW as Flink does.
+    NestedText,
+    /// Give a time plus a multiple of an INTERVAL the type that it has with that INTERVAL alone.
+    Moved,
 }
 
 /// In the order of the enum.
-const OPERATORS: [(ByType, &str); 8] = [
+const OPERATORS: [(ByType, &str); 11] = [
     (ByType::ArrayOverload, marker!("array overload")),
     (ByType::PeriodEnd, marker!("period end")),
     (ByType::Whole, marker!("whole")),
@@ -35,6 +41,9 @@ const OPERATORS: [(ByType, &str); 8] = [
     (ByType::IntegerResult, marker!("integer result")),
     (ByType::Cardinality, marker!("cardinality")),
     (ByType::Subscripts, marker!("subscripts")),
+    (ByType::Padded, marker!("padded")),
+    (ByType::NestedText, marker!("nested text")),
+    (ByType::Moved, marker!("moved")),
 ];
 
 impl ByType {

@@ -37,6 +37,7 @@ pub(crate) fn expand(expr: &Expr, is_job: bool) -> Result<Option<Expr>> {
         {
             return renamed("format_string", &args);
         }
+        ("instr", [_, _, _] | [_, _, _, _]) => return renamed("instr_from", &args),
         ("locate", [_, _, _]) => "locate_from($1, $2, $3)",
         ("encode" | "decode", [_, charset]) if text_of(charset).is_some_and(|it| is_charset(&it)) => {
             &format!("{name}_text($1, $2)")

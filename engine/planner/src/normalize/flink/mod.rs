@@ -3,6 +3,7 @@
 
 pub(crate) mod by_type;
 pub(crate) mod forms;
+mod nulls;
 pub(crate) mod results;
 
 use sqlparser::ast::{Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments};

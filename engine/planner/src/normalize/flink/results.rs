@@ -1,25 +1,102 @@
 //! Gives Flink's results to calls that otherwise follow PostgreSQL.
 
+use sqlparser::ast::ExactNumberInfo::None as Unset;
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, DataType, DateTimeField, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
-    FunctionArguments, NullTreatment, Spanned, Subscript, VisitMut,
+    AccessExpr, BinaryOperator, DataType, DateTimeField, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentClause, FunctionArguments, NullTreatment, Spanned, Subscript, VisitMut,
 };
 
 use super::by_type::ByType;
-use super::{Call, forms, refusal};
+use super::{Call, forms, nulls, refusal};
 use crate::error::Result;
 use crate::functions::json_options::IGNORE_NULLS;
+use crate::functions::{FLINK_UNIT, padded_time};
 use crate::normalize::json::as_embedded;
 use crate::normalize::synonyms::{filled, replace, text_of};
 use crate::parse::calls::{call, string};
 use crate::parse::types::arrow_type;
 
 /// Rewrites each such call. It must run before other passes generate calls, which expect PostgreSQL's meaning.
-pub(crate) fn apply(node: &mut impl VisitMut) -> Result<()> {
+/// `is_exact` says whether the job's plan version has the rule `flink-results`.
+pub(crate) fn apply(node: &mut impl VisitMut, is_exact: &dyn Fn() -> bool) -> Result<()> {
+    nulls::apply(node, is_exact);
     replace(node, |expr| {
+        change_more_operands(expr, is_exact);
         change_operands(expr);
-        replacement(expr)
+        match further_replacement(expr)? {
+            Some(ours) if is_exact() => Ok(Some(ours)),
+            _ => replacement(expr),
+        }
     })
+}
+
+fn change_more_operands(expr: &mut Expr, is_exact: &dyn Fn() -> bool) {
+    let pad = |text: &mut Expr| {
+        if text_of(text).is_none_or(|text| padded_time(&text).is_some()) && is_exact() {
+            *text = ByType::Padded.of(text);
+        }
+    };
+    let name = Call::of(expr).map(|call| call.name).unwrap_or_default();
+    match expr {
+        Expr::Cast { data_type, .. }
+            if matches!(data_type, DataType::Decimal(Unset) | DataType::Dec(Unset) | DataType::Numeric(Unset)) && is_exact() =>
+        {
+            *data_type = DataType::Decimal(ExactNumberInfo::PrecisionAndScale(10, 0));
+        }
+        Expr::Cast { expr: value, data_type, .. } => match arrow_type(data_type) {
+            Ok(kind) if kind.is_temporal() && !matches!(data_type, DataType::Interval { .. }) => pad(value),
+            Ok(kind) if kind.is_string() && !matches!(data_type, DataType::JSON | DataType::JSONB) && is_exact() => {
+                **value = ByType::NestedText.of(value);
+            }
+            _ => {}
+        },
+        Expr::Function(Function { args: FunctionArguments::List(list), .. }) => match (name.as_str(), list.args.as_mut_slice()) {
+            ("to_timestamp" | "to_date" | "unix_timestamp", [FunctionArg::Unnamed(FunctionArgExpr::Expr(text))])
+            | ("date_format", [FunctionArg::Unnamed(FunctionArgExpr::Expr(text)), _])
+                if Call::of(text).is_none_or(|inner| inner.name != "now") =>
+            {
+                pad(text);
+            }
+            ("timestampdiff", [FunctionArg::Unnamed(FunctionArgExpr::Expr(unit)), _, _]) => {
+                let name = text_of(unit).unwrap_or_default().to_ascii_uppercase();
+                if matches!(name.trim_end_matches('S'), "MONTH" | "QUARTER" | "YEAR") && is_exact() {
+                    *unit = string(&format!("{FLINK_UNIT}{name}"));
+                }
+            }
+            _ => {}
+        },
+        _ => {}
+    }
+}
+
+/// The replacement that the rule `flink-results` has for `expr`.
+fn further_replacement(expr: &Expr) -> Result<Option<Expr>> {
+    match expr {
+        Expr::Extract { field: DateTimeField::Nanosecond, .. } => filled("($1 % 1000000000)", &[expr], expr).map(Some),
+        Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } => {
+            let is_multiple = matches!(unnested(right), Expr::BinaryOp { left, op: BinaryOperator::Multiply, right }
+                if matches!((unnested(left), unnested(right)), (Expr::Interval(_), count) | (count, Expr::Interval(_)) if !matches!(count, Expr::Value(_))));
+            // The planner casts a DATE likewise, and could not tell that this cast is the user's.
+            let is_cast = matches!(unnested(left), Expr::Cast { data_type, .. } if *data_type != DataType::Date);
+            Ok((is_multiple && !is_cast).then(|| ByType::Moved.of(expr)))
+        }
+        _ => match Call::of(expr) {
+            Some(Call { name, args, has_clauses: false }) if name == "to_timestamp" && args.len() == 2 => {
+                let template = format!("CAST(flink_to_timestamp($1, $2) AS TIMESTAMP({}))", digits_of(text_of(args[1])));
+                filled(&template, &args, expr).map(Some)
+            }
+            _ => Ok(None),
+        },
+    }
+}
+
+fn unnested(expr: &Expr) -> &Expr {
+    if let Expr::Nested(inner) = expr { unnested(inner) } else { expr }
+}
+
+/// The precision of a time that is read with a pattern.
+fn digits_of(pattern: Option<String>) -> usize {
+    pattern.map_or(0, |pattern| pattern.matches('S').count()).clamp(3, 6)
 }
 
 fn change_operands(expr: &mut Expr) {
@@ -146,7 +223,7 @@ fn template(name: &str, args: &[&Expr]) -> Option<String> {
         ("to_date", 2) => "CAST(to_timestamp_ltz(try_unix_timestamp($1, $2, 'UTC'), 0) AT TIME ZONE 'UTC' AS DATE)".into(),
         ("to_timestamp", 1) => "CAST(try_to_timestamp($1) AS TIMESTAMP(3))".into(),
         ("to_timestamp", 2) => {
-            let digits = literal.map_or(0, |pattern| pattern.matches('S').count()).clamp(3, 6);
+            let digits = digits_of(literal);
             format!("CAST({} AS TIMESTAMP({digits}))", unless_null("coalesce(try_to_timestamp($1, $2), try_to_timestamp($1))"))
         }
         ("unix_timestamp", 1 | 2) if Call::of(args[0]).is_none_or(|inner| inner.name != "now") => {

@@ -11,12 +11,13 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::utils::{SingleRowListArrayBuilder, take_function_args};
 use datafusion::common::{Result, ScalarValue, resources_err};
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::logical_expr::{ColumnarValue, Expr};
+use datafusion::logical_expr::{BinaryExpr, ColumnarValue, Expr, Like, Operator};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_plan::PhysicalExpr;
 use tiderace_base::batch::values_bytes;
 
 use super::Budget;
+use crate::functions::interruptible;
 use crate::tree::Walk;
 
 /// The limit on the intermediate values of several rows. Those of a single row may use the whole pool.
@@ -36,12 +37,29 @@ pub(crate) fn first_size_argument(function: &str) -> Option<usize> {
 
 /// Whether one call over many rows could take too much memory or time.
 fn needs_single_rows(expr: &Expr) -> bool {
+    if has_varying_pattern(expr) {
+        return true;
+    }
     let Expr::ScalarFunction(call) = expr else { return false };
     let is_small = |argument: &Expr| match argument {
         Expr::Cast(cast) => cast.field.data_type().is_string() && is_small_constant(&cast.expr),
         other => is_small_constant(other),
     };
-    call.name() == "levenshtein" || first_size_argument(call.name()).is_some_and(|at| !call.args.iter().skip(at).all(is_small))
+    matches!(call.name(), "levenshtein" | "array_has_all" | "array_has_any")
+        || first_size_argument(call.name()).is_some_and(|at| !call.args.iter().skip(at).all(is_small))
+}
+
+/// Whether the root of `expr` compiles a pattern for each row.
+pub(crate) fn has_varying_pattern(expr: &Expr) -> bool {
+    use Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            op: RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch, right: pattern, ..
+        })
+        | Expr::Like(Like { pattern, .. }) => pattern.any_column_refs(),
+        Expr::ScalarFunction(call) => call.name().starts_with("regexp_") && call.args.iter().skip(1).any(Expr::any_column_refs),
+        _ => false,
+    }
 }
 
 fn is_small_constant(expr: &Expr) -> bool {
@@ -97,7 +115,8 @@ impl Meter {
         while start < rows || parts.is_empty() {
             self.budget.check()?;
             count = count.min(rows - start);
-            let outcome = compute(&slices(arguments, start, count), count).and_then(|value| value.into_array(count));
+            let outcome = interruptible(&self.budget.is_canceled, || compute(&slices(arguments, start, count), count));
+            let outcome = outcome.and_then(|value| value.into_array(count));
             self.intermediate.free();
             if outcome.is_err() && count > 1 {
                 count /= 2;

@@ -15,7 +15,7 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 /// The memory of one execution of a query, and the means to cancel it.
 #[derive(Debug)]
 pub struct Budget {
-    is_canceled: AtomicBool,
+    is_canceled: Arc<AtomicBool>,
     /// The last result of each expression. That of a folded constant stays until the query ends.
     results: MemoryReservation,
 }
@@ -24,7 +24,7 @@ impl Budget {
     /// A budget that draws on `pool`.
     #[must_use]
     pub fn new(pool: &Arc<dyn MemoryPool>) -> Self {
-        Self { is_canceled: AtomicBool::new(false), results: MemoryConsumer::new("expressions").register(pool) }
+        Self { is_canceled: Arc::default(), results: MemoryConsumer::new("expressions").register(pool) }
     }
 
     /// Makes the query's next step fail.

@@ -15,12 +15,13 @@ use crate::expr::fallible::{has_partial_subquery, is_partial, is_partial_node, p
 use crate::expr::plans::peel;
 use crate::optimize::join_condition::equality;
 use crate::tree::Walk;
+use crate::workarounds::repeated_arguments::FIRST_NOT_NULL;
 
 /// Whether `expr` computes some of its operands only for some rows.
 pub(super) fn is_conditional(expr: &Expr) -> bool {
     match expr {
         Expr::Case(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }) => true,
-        Expr::ScalarFunction(call) => matches!(call.name(), "coalesce" | "nvl" | "nvl2"),
+        Expr::ScalarFunction(call) => matches!(call.name(), "coalesce" | "nvl" | "nvl2" | FIRST_NOT_NULL),
         _ => false,
     }
 }

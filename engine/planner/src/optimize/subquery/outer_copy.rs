@@ -21,8 +21,13 @@ const BATCH_NODES_MAX: usize = 2_000;
 impl Outer<'_> {
     /// The distinct values of the outer query's `columns`, and their new names.
     pub(super) fn distinct_values(&self, columns: &[Expr], is_guarded: bool) -> Result<(LogicalPlan, Vec<Expr>)> {
-        let copy = if is_guarded || self.fresh.is_batch { self.asking(columns)? } else { self.plan.clone() };
-        check_size(&copy, if self.fresh.is_batch { BATCH_NODES_MAX } else { JOB_NODES_MAX })?;
+        let rules = &self.fresh.rules;
+        let is_independent =
+            is_guarded || self.fresh.is_batch || self.plan != self.base && rules.uses(PlanRule::IndependentSubqueries);
+        let copy = if is_independent { self.asking(columns)? } else { self.plan.clone() };
+        // A plan that is only compared is known to differ by now.
+        let is_dispensable = rules.is_for_comparison && !is_independent && self.plan != self.base;
+        check_size(&copy, if self.fresh.is_batch || is_dispensable { BATCH_NODES_MAX } else { JOB_NODES_MAX })?;
         if self.cannot_copy(columns)? {
             let message = "a subquery of this form cannot read outer rows that depend on random() or another volatile function";
             let hint = "store those rows first: in a materialized view, or in `tiderace query` with CREATE TABLE AS";

@@ -16,6 +16,7 @@ use crate::connect::{ChangelogMode, SinkRef, TableSpec};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::expr::{column_at, unqualified};
+use crate::format::columns::is_json;
 use crate::ids::NodeId;
 use crate::operators::PORT_MAIN;
 use crate::parse::interval;
@@ -218,6 +219,8 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
         let mut expr = if have.data_type() == field.data_type() {
             let cut = builder.times.convert(column.clone(), field, &stream.schema).map_err(|e| diagnose(&e, span))?;
             is_identity &= from == at && cut == column;
+            // Encoders take from the rows' own schema whether a text is JSON.
+            is_identity &= is_json(have) == is_json(field) || !builder.uses(PlanRule::JsonValues);
             cut
         } else {
             if !fits(have.data_type(), field.data_type()) {
@@ -237,8 +240,8 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
                 .hint("add an explicit CAST(… AS …)"));
             }
             is_identity = false;
-            let renamed = row_casts::renamed(&column, have.data_type(), field.data_type());
-            let column = renamed.filter(|_| builder.uses(PlanRule::RowsByPosition)).unwrap_or(column);
+            let renamed = row_casts::renamed(&column, have.data_type(), field.data_type(), &mut |rule| builder.uses(rule));
+            let column = renamed.unwrap_or(column);
             let column = coercion::for_sink(column, have.data_type(), field.data_type());
             builder.times.convert(column, field, &stream.schema).map_err(|e| diagnose(&e, span))?
         };
@@ -284,8 +287,9 @@ pub(crate) fn fits(from: &DataType, to: &DataType) -> bool {
         (a, b) if time(a) && time(b) => true,
         (T::Time64(_) | T::Time32(_), T::Time64(_) | T::Time32(_)) => true,
         (T::Struct(a), T::Struct(b)) => {
+            let others = row_casts::namesakes(a, b).unwrap_or_else(|| b.iter().collect());
             a.len() == b.len()
-                && a.iter().zip(b).all(|(x, y)| x.data_type() == y.data_type() || fits(x.data_type(), y.data_type()))
+                && a.iter().zip(others).all(|(x, y)| x.data_type() == y.data_type() || fits(x.data_type(), y.data_type()))
         }
         (T::List(a), T::List(b)) => a.data_type() == b.data_type() || fits(a.data_type(), b.data_type()),
         (T::Map(a, _), T::Map(b, _)) => a.data_type() == b.data_type() || fits(a.data_type(), b.data_type()),

@@ -57,7 +57,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
     let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
-    let upsert_key = upserts::key_of_planned(planned)?;
+    let upsert_key = upserts::key_of_planned(builder, name, planned)?;
     let checks = upsert_key.is_none().then(|| Checks::of(builder, name, planned, is_fed, &mut usage));
     upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
     // The columns that the source node emits: those read, and the time column.

@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 
 use super::changelog::{has_changelog_format, starts_midstream};
 use super::readers::Reader;
-use crate::bind::table::PlannedTable;
+use crate::bind::table::{PlannedTable, is_debezium};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::Connector;
 use crate::error::{Code, Diagnostic, Result};
@@ -34,12 +34,23 @@ pub(crate) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
 }
 
 /// Like `key_of`, but includes tables that may deliver duplicate changes, which are harmless when read as upserts.
-pub(crate) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
+pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t PlannedTable) -> Result<Option<&'t [usize]>> {
     let (def, all) = (&table.def, table.def.options.connectors());
-    if !table.changes_repeat || !has_changelog_format(def) {
+    let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(Connector::takes_records);
+    // Debezium delivers at least once. These readers keep state for each row anyway.
+    let repeats_by_default = || {
+        let counts = |reader| matches!(reader, Reader::Total | Reader::Groups | Reader::Rows);
+        is_topic
+            && is_debezium(&def.options)
+            && !def.primary_key.is_empty()
+            && !starts_midstream(def)
+            && builder.joins.state_ttl_us == 0
+            && builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader))
+            && builder.uses(PlanRule::RepeatedChanges)
+    };
+    if !has_changelog_format(def) || !table.changes_repeat.unwrap_or_else(repeats_by_default) {
         return key_of(def);
     }
-    let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(Connector::takes_records);
     let lacks = match (is_topic, def.primary_key.is_empty()) {
         (true, false) => return Ok(Some(&def.primary_key)),
         (true, true) => "a PRIMARY KEY",

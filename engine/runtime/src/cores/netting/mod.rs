@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use arrow::array::{DynComparator, RecordBatch, make_comparator};
-use arrow::compute::{SortOptions, interleave_record_batch};
-use arrow::datatypes::SchemaRef;
+use arrow::compute::{SortOptions, interleave, interleave_record_batch};
+use arrow::datatypes::{Schema, SchemaRef};
 use arrow::error::ArrowError;
 use hashbrown::HashTable;
 use tiderace_storage::key_order;
@@ -134,7 +134,7 @@ impl Netting {
     pub fn undo_rows(&self) -> Result<Option<UndoRows>> {
         let Some(overwritten) = &self.overwritten else { return Ok(None) };
         let (at, was_absent): (Vec<_>, _) = overwritten.iter().copied().unzip();
-        let rows = interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), &at).map_err(Diagnostic::internal)?;
+        let rows = interleave_rows(&self.batches.iter().collect::<Vec<_>>(), &at).map_err(Diagnostic::internal)?;
         UndoRows::new(&rows, was_absent).map(Some)
     }
 
@@ -213,7 +213,7 @@ impl Netting {
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         for (partition, changes) in partitions.iter().enumerate().filter(|(_, changes)| !changes.is_empty()) {
             let at: Vec<_> = changes.iter().map(|change| (change.batch as usize, change.row as usize)).collect();
-            let rows = interleave_record_batch(&batches, &at).map_err(Diagnostic::internal)?;
+            let rows = interleave_rows(&batches, &at).map_err(Diagnostic::internal)?;
             let batch = DeltaBatch::new(rows, Weights::from_vec(changes.iter().map(|change| change.weight).collect()));
             self.spill.as_mut().map_or(Ok(()), |spill| spill.write(partition, &batch))?;
         }
@@ -294,7 +294,7 @@ impl Netting {
 
     fn assemble(&self, picked: &Picked) -> Result<Changes> {
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
-        let rows = interleave_record_batch(&batches, &picked.at)
+        let rows = interleave_rows(&batches, &picked.at)
             .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot combine the changes of an epoch: {e}")))?;
         let inserts_only = picked.kinds.iter().all(|kind| *kind == RowKind::Insert);
         Ok(Changes { rows, kinds: (!inserts_only).then(|| picked.kinds.clone()) })
@@ -354,7 +354,7 @@ impl Netting {
         }
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let at: Vec<(usize, usize)> = all.iter().map(|change| (change.batch as usize, change.row as usize)).collect();
-        let rows = interleave_record_batch(&batches, &at).map_err(|e| not_comparable(&e))?;
+        let rows = interleave_rows(&batches, &at).map_err(|e| not_comparable(&e))?;
         let columns = comparators(&rows)?;
         let order = |a: &usize, b: &usize| {
             columns.iter().map(|compare| compare(*a, *b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
@@ -459,6 +459,20 @@ fn multiplicity(weight: i64) -> Result<u64> {
         return Err(Diagnostic::new(Code::Internal, format!("cannot write {weight} copies of one row")));
     }
     Ok(n)
+}
+
+/// The rows that an edit retracts may have a NULL where the new query has none, so the batches' schemas can differ.
+fn interleave_rows(batches: &[&RecordBatch], at: &[(usize, usize)]) -> Result<RecordBatch, ArrowError> {
+    let Some(first) = batches.first().filter(|first| batches.iter().any(|other| other.schema_ref() != first.schema_ref())) else {
+        return interleave_record_batch(batches, at);
+    };
+    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    for (index, field) in first.schema_ref().fields().iter().enumerate() {
+        let values = interleave(&Vec::from_iter(batches.iter().map(|batch| batch.column(index).as_ref())), at)?;
+        fields.push(field.as_ref().clone().with_nullable(field.is_nullable() || values.null_count() > 0));
+        columns.push(values);
+    }
+    RecordBatch::try_new(Schema::new(fields).into(), columns)
 }
 
 #[cfg(test)]

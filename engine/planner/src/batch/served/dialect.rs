@@ -1,0 +1,111 @@
+//! SQL that a client means as PostgreSQL does, and a job as Flink does.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use arrow::datatypes::DataType as Type;
+use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, TryCast};
+use sqlparser::ast::{self, DataType, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value};
+
+use crate::expr::kept_names::keep_names;
+use crate::functions::AT_TIME_ZONE;
+use crate::normalize::group_window::plain_call;
+use crate::normalize::{expression_at, synonyms};
+use crate::parse::{names, walk};
+use crate::tree::{PlanWalk, Walk};
+
+/// A server may supply a function of this name, which writes a value as its clients expect it of a cast to text.
+pub const CLIENT_TEXT: &str = "client_text";
+
+/// FLOAT has 64 bits, ranks are signed, and an offset in AT TIME ZONE counts westwards.
+pub(super) fn rewrite(query: &mut Query) {
+    let _: ControlFlow<()> = walk::expressions_mut(query, |expr| {
+        match expr {
+            ast::Expr::Cast {
+                data_type: float @ DataType::Float(ExactNumberInfo::None | ExactNumberInfo::Precision(25..)),
+                ..
+            } => {
+                *float = DataType::DoublePrecision;
+            }
+            ast::Expr::Function(call) if names::last(&call.name) == AT_TIME_ZONE => {
+                if let FunctionArguments::List(list) = &mut call.args
+                    && let [_, FunctionArg::Unnamed(FunctionArgExpr::Expr(ast::Expr::Value(literal)))] = list.args.as_mut_slice()
+                    && let Value::SingleQuotedString(zone) = &mut literal.value
+                    && zone.starts_with(['+', '-'])
+                {
+                    zone.replace_range(..1, if zone.starts_with('+') { "-" } else { "+" });
+                }
+            }
+            ast::Expr::Function(call) => {
+                let kind = match names::last(&call.name).to_ascii_lowercase().as_str() {
+                    "row_number" | "rank" | "dense_rank" if call.over.is_some() => "BIGINT",
+                    "ntile" if call.over.is_some() => "INT",
+                    _ => return ControlFlow::Continue(()),
+                };
+                if let Ok(mut cast) = expression_at(&format!("CAST(0 AS {kind})"), ast::Spanned::span(expr))
+                    && let ast::Expr::Cast { expr: value, .. } = &mut cast
+                {
+                    std::mem::swap(value.as_mut(), expr);
+                    *expr = cast;
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    });
+}
+
+/// DataFusion's `regexp_count` cannot be interrupted, and may take quadratic time.
+pub(super) fn count_matches_interruptibly(query: &mut Query) -> crate::error::Result<()> {
+    synonyms::replace(query, |expr| {
+        let Some((name, args)) = plain_call(expr) else { return Ok(None) };
+        let template = match args.len() {
+            _ if !name.value.eq_ignore_ascii_case("regexp_count") => return Ok(None),
+            2 => "regexp_match_count($1, $2)",
+            3 => "regexp_match_count(substr($1, $3), $2)",
+            4 => "regexp_match_count(substr($1, $3), '(?u' || $4 || ')' || $2)",
+            _ => return Ok(None),
+        };
+        synonyms::filled(template, &args, expr).map(Some)
+    })
+}
+
+/// Writes times, arrays and floats with `client_text` where they are cast to text, and instants beside `||`.
+pub(super) fn with_client_text(plan: LogicalPlan, client_text: &Arc<ScalarUDF>) -> Result<LogicalPlan> {
+    let done = plan.transform_up_nested(|node| {
+        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let write = |value: &mut Expr, differs: fn(&Type) -> bool| {
+            let is_written = value.get_type(&schema).is_ok_and(|kind| differs(&kind));
+            if is_written {
+                *value = client_text.call(vec![std::mem::take(value)]);
+            }
+            is_written
+        };
+        let mut change = |expr: Expr| {
+            expr.transform_up(|mut part| {
+                let is_changed = match &mut part {
+                    Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
+                        if field.data_type().is_string() =>
+                    {
+                        write(expr, |kind| match kind {
+                            Type::List(item) => !item.data_type().is_nested(),
+                            _ => matches!(kind, Type::Timestamp(..) | Type::Time64(_)) || kind.is_floating(),
+                        })
+                    }
+                    Expr::BinaryExpr(BinaryExpr { left, op: Operator::StringConcat, right }) => {
+                        let is_instant = |kind: &Type| matches!(kind, Type::Timestamp(_, Some(_)));
+                        write(left, is_instant) | write(right, is_instant)
+                    }
+                    _ => false,
+                };
+                Ok(Transformed::new_transformed(part, is_changed))
+            })
+        };
+        node.map_exprs(|expr| keep_names(&names, expr, &mut change))
+    });
+    Ok(done?.data)
+}
