@@ -6,7 +6,7 @@ use std::future::{Ready, ready};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use axum::response::Response;
 use axum_server::accept::Accept;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use axum_server::{Handle, Server};
-use hyper::body::Incoming;
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper_util::rt::TokioTimer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -127,7 +127,7 @@ impl Service<SocketAddr> for Admission {
     }
 }
 
-/// Handles the requests of one connection, which cannot be evicted while one is in progress.
+/// Handles the requests of one connection, which cannot be evicted between the end of a request and its response.
 #[derive(Clone)]
 struct Session {
     router: Router,
@@ -152,7 +152,8 @@ impl Service<Request<Incoming>> for Session {
         if let Some(certificate) = &self.certificate {
             request.extensions_mut().insert(certificate.clone());
         }
-        let busy = Answering::begin(self.permit.clone());
+        let busy = Arc::new(OnceLock::new());
+        let request = request.map(|body| Upload { body, place: self.permit.clone(), busy: busy.clone() }.begin());
         let (response, is_expired) = (self.router.call(request), self.opened.elapsed() >= self.age_max);
         Box::pin(async move {
             let mut response = response.await?;
@@ -162,6 +163,45 @@ impl Service<Request<Incoming>> for Session {
             }
             Ok(response)
         })
+    }
+}
+
+/// A request's body. Its connection becomes busy only at its end, so that stalled uploads can't fill the port.
+struct Upload {
+    body: Incoming,
+    place: Arc<Place>,
+    busy: Arc<OnceLock<Answering>>,
+}
+
+impl Upload {
+    fn begin(self) -> Self {
+        self.note_end(false);
+        self
+    }
+
+    fn note_end(&self, has_ended: bool) {
+        if has_ended || self.body.is_end_stream() {
+            self.busy.get_or_init(|| Answering::begin(self.place.clone()));
+        }
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        self.note_end(matches!(frame, Poll::Ready(None)));
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 pub(crate) const WINDOW: Duration = Duration::from_secs(60);
 /// Failures in a window from one address, for one role.
 pub(crate) const ROLE_FAILURES_MAX: u32 = 10;
-/// Failures in a window from one address, for all roles.
+/// Failures in a window from one address, for all roles, after which a single one blocks a role. Other roles can still log in,
+/// as many clients may share the address of a proxy.
 const ADDRESS_FAILURES_MAX: u32 = 100;
 /// Log lines in a window, for each outcome.
 const LOG_LINES_MAX: u32 = 600;
@@ -25,7 +26,8 @@ pub(crate) struct Throttle {
 
 impl Throttle {
     pub fn is_blocked(&mut self, address: IpAddr, role: &str, now: Instant) -> bool {
-        self.failures.get((address, role), now) >= ROLE_FAILURES_MAX || self.failures.get(address, now) >= ADDRESS_FAILURES_MAX
+        let allowed = if self.failures.get(address, now) >= ADDRESS_FAILURES_MAX { 1 } else { ROLE_FAILURES_MAX };
+        self.failures.get((address, role), now) >= allowed
     }
 
     /// Counts a failure, and returns whether to log it.
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_block_a_role_and_then_the_address_for_one_window() {
+    fn failures_block_only_their_own_role_for_one_window() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         let (here, elsewhere) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
         for _ in 0..ROLE_FAILURES_MAX {
@@ -94,6 +96,8 @@ mod tests {
         for name in ROLE_FAILURES_MAX..ADDRESS_FAILURES_MAX {
             throttle.failed(here, &name.to_string(), now);
         }
+        assert!(!throttle.is_blocked(here, "b", now));
+        throttle.failed(here, "b", now);
         assert!(throttle.is_blocked(here, "b", now));
         assert!(!throttle.is_blocked(here, "a", now + WINDOW));
     }

@@ -24,6 +24,7 @@ mod reader;
 mod server;
 mod session;
 mod settings;
+mod slots;
 mod sql;
 mod subscribe;
 mod text_rows;

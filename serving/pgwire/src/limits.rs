@@ -4,6 +4,10 @@ use std::time::Duration;
 
 /// Logged-in connections and event streams together.
 pub(crate) const CONNECTIONS_MAX: usize = 100;
+/// Beyond that, a role may still have this many.
+pub(crate) const ROLE_RESERVE: usize = 5;
+/// The reserves of all roles.
+pub(crate) const RESERVE_MAX: usize = 100;
 /// Connections that haven't logged in yet. The oldest makes room for a new one.
 pub(crate) const LOGINS_MAX: usize = 200;
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);

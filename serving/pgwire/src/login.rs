@@ -10,19 +10,19 @@ use pgwire::messages::startup::{Authentication, NegotiateProtocolVersion, Passwo
 use pgwire::messages::{PgWireFrontendMessage as Frontend, SslNegotiationMetaMessage as Negotiation};
 use tiderace_access::{Login, ScramAttempt};
 use tiderace_base::error::Code;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::rustls::ServerConfig;
 
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::reader::Reader;
 use crate::server::Server;
+use crate::slots::Slot;
 use crate::wire::{Phase, Wire};
 
 /// Gives the current TLS configuration. It is called for each connection, so certificates can be reloaded.
 pub type Tls = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
-pub(crate) type Admitted = (Reader, OwnedSemaphorePermit);
+pub(crate) type Admitted = (Reader, Slot);
 
 const MECHANISM: &str = "SCRAM-SHA-256";
 const PROTOCOL_3_0: i32 = 3 << 16;

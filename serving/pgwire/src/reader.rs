@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use futures::{StreamExt, stream};
 use tiderace_base::error::{Code, Diagnostic};
@@ -68,7 +68,7 @@ impl Reader {
 
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
         let plan = self.plan(query, &self.infer_arrays(query, declared).await?).await?;
-        let (columns, parameters) = (self.columns(query, &plan.statement), plan.statement.parameters().to_vec());
+        let (columns, parameters) = (columns(&plan.statement), plan.statement.parameters().to_vec());
         let bytes = (query.sql.len() + columns.len()) * PLAN_BYTES_PER_ITEM;
         let permit = plan.reusable_in.and_then(|_| self.plan_bytes.clone().try_acquire_many_owned(bytes as u32).ok());
         Ok(Description { columns, parameters, plan: permit.map(|permit| (plan, permit)) })
@@ -123,7 +123,7 @@ impl Reader {
         if !statement.parameters().is_empty() {
             return Err(Error::request("42P02", "there is no value for parameter $1"));
         }
-        self.execute(&statement, self.columns(query, &statement), Vec::new()).await
+        self.execute(&statement, columns(&statement), Vec::new()).await
     }
 
     async fn open_prepared(&mut self, query: &Query, description: &Description, values: Vec<ScalarValue>) -> Result<Cursor> {
@@ -174,26 +174,11 @@ impl Reader {
     fn list(&self, batch: RecordBatch) -> Cursor {
         Cursor::query(Column::all(batch.schema_ref()), stream::iter([Ok(batch)]).boxed(), self.deadline())
     }
-
-    /// The planner names a call by its whole text, but clients expect the function's name, as in `SELECT version()`.
-    fn columns(&self, query: &Query, statement: &Statement) -> Columns {
-        let is_given = |name: &str| {
-            ['"', '`'].iter().any(|quote| query.sql.contains(&format!("{quote}{name}{quote}")))
-                || self.catalog.views().any(|view| view.schema.column_with_name(name).is_some())
-        };
-        let column = |field: &FieldRef| {
-            let function = called_function(field.name()).filter(|name| query.calls.contains(name) && !is_given(field.name()));
-            Column::new(function.as_ref().unwrap_or(field.name()), field)
-        };
-        statement.schema().fields().iter().map(column).collect()
-    }
 }
 
-/// `f` for `f(g(x))`, but nothing for `f(x) + g(x)`.
-fn called_function(expression: &str) -> Option<String> {
-    let (name, arguments) = expression.strip_suffix(')')?.split_once('(')?;
-    arguments.chars().try_fold(0_usize, |depth, c| (depth + usize::from(c == '(')).checked_sub(usize::from(c == ')')))?;
-    Some(name.trim_matches('"').to_ascii_lowercase())
+fn columns(statement: &Statement) -> Columns {
+    let fields = statement.schema().fields().iter().zip(statement.postgres_names());
+    fields.map(|(field, name)| Column::new(name.as_ref().unwrap_or(field.name()), field)).collect()
 }
 
 fn locate(error: Diagnostic, query: &Query) -> Error {

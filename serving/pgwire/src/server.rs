@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiderace_access::{Access, Login};
 use tiderace_base::error::Code;
 use tiderace_views::Views;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::catalog::Catalog;
@@ -15,6 +15,7 @@ use crate::job::{JobInfo, Run};
 use crate::limits::{CONNECTIONS_MAX, PLAN_BYTES_MAX};
 use crate::reader::Reader;
 use crate::settings::Settings;
+use crate::slots::{Slot, Slots};
 
 /// The process id and the secret by which a client cancels its statement. Both are random.
 pub(crate) type CancelKey = (i32, i32);
@@ -25,7 +26,7 @@ pub struct Server {
     name: Arc<str>,
     pub(crate) access: Access,
     run: watch::Sender<Option<Arc<Run>>>,
-    slots: Arc<Semaphore>,
+    slots: Slots,
     plan_bytes: Arc<Semaphore>,
     cancels: Arc<Mutex<HashMap<CancelKey, watch::Sender<()>>>>,
 }
@@ -38,7 +39,7 @@ impl Server {
             name: job_name.into(),
             access,
             run: watch::Sender::new(None),
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            slots: Slots::default(),
             plan_bytes: Arc::new(Semaphore::new(PLAN_BYTES_MAX)),
             cancels: Arc::default(),
         }
@@ -57,7 +58,7 @@ impl Server {
     /// The number of logged-in connections and event streams.
     #[must_use]
     pub fn connections(&self) -> usize {
-        CONNECTIONS_MAX - self.slots.available_permits()
+        self.slots.taken()
     }
 
     fn replace_run(&self, run: Option<Run>) {
@@ -66,11 +67,11 @@ impl Server {
         }
     }
 
-    /// Admits a client to the current run, for as long as it keeps the permit.
-    pub(crate) fn admit(&self, login: Login) -> Result<(Reader, OwnedSemaphorePermit)> {
+    /// Admits a client to the current run, for as long as it keeps the slot.
+    pub(crate) fn admit(&self, login: Login) -> Result<(Reader, Slot)> {
         let starting = || Error::new(Code::ViewNotServed, "the job is not running").state("57P03").hint("try again shortly");
         let run = self.run.borrow().clone().ok_or_else(starting)?;
-        let slot = self.slots.clone().try_acquire_owned().map_err(|_| {
+        let slot = self.slots.take(login.role()).ok_or_else(|| {
             Error::limit(format!("the job already has {CONNECTIONS_MAX} connections"), "close some, or use a pool").state("53300")
         })?;
         let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0 };

@@ -18,4 +18,6 @@ pub use query::{Rows, Scope, Statement};
 pub use status::{ViewInfo, ViewState, ViewStatus};
 pub use store::{Read, Snapshot};
 pub use subscription::{Change, Start, Subscription};
+#[doc(hidden)]
+pub use tiderace_planner::plan::served::CLIENT_TEXT;
 pub use views::Views;

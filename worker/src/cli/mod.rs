@@ -118,7 +118,8 @@ impl Console {
                 if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
-                plan_check::notes(&plan, &file).iter().for_each(|note| self.info(note));
+                let notes = [plan.notes.clone(), plan.changed_meanings()].concat();
+                plan_check::notes(&notes, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
                 let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");

@@ -35,6 +35,10 @@ pub(crate) fn run(console: &Console, arguments: &SavepointsArgs) -> Exit {
     }
     let mut table = TextTable::new(["time (UTC)", "job", "checkpoint", "size", "uri"]).numeric([2, 3]);
     for one in found {
+        if let Some(error) = one.error {
+            console.info(&format!("skipped: {error}"));
+            continue;
+        }
         table.row([timestamp(one.time_us), one.owner.unwrap_or_default(), one.checkpoint.to_string(), bytes(one.bytes), one.uri]);
     }
     console.rows(&table.plain())

@@ -140,15 +140,15 @@ pub(crate) fn plan_hash(plan: &JobPlan, file: &JobFile) -> String {
 }
 
 /// Notes on a valid job, one line each, with their locations in the SQL.
-pub(crate) fn notes(plan: &JobPlan, file: &JobFile) -> Vec<String> {
+pub(crate) fn notes(notes: &[Diagnostic], file: &JobFile) -> Vec<String> {
     let line = |one: &Diagnostic| {
         let place = one.span.map(|span| file.line_and_column(span.start));
         let place = place.map(|(line, column)| format!("line {line}, column {column}: ")).unwrap_or_default();
         let hint = one.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         format!("note {}: {place}{}{hint}", one.code, one.message)
     };
-    let more = plan.notes.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0);
-    plan.notes.iter().take(PROBLEMS_MAX).map(line).chain(more.map(|more| format!("… and {more} more notes"))).collect()
+    let more = notes.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0);
+    notes.iter().take(PROBLEMS_MAX).map(line).chain(more.map(|more| format!("… and {more} more notes"))).collect()
 }
 
 fn refused(errors: Vec<Problem>) -> PlanCheckReply {

@@ -85,7 +85,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Ok(planned) => planned,
         Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
     };
-    plan_check::notes(&plan, &file).iter().for_each(|note| console.info(note));
+    plan_check::notes(&plan.notes, &file).iter().for_each(|note| console.info(note));
     let serving = match Listen::decide(&arguments.serving, &plan, restore.as_ref().map(Restore::directory)) {
         Ok(serving) => serving,
         Err(error) => return console.refuse_alone(error),

@@ -17,7 +17,9 @@ pub(super) fn find(folder: &str, job: &str) -> Result<String, Diagnostic> {
 fn choose(newest_first: &[ListedSavepoint], folder: &str, job: &str) -> Result<String, Diagnostic> {
     let own: Vec<&ListedSavepoint> = newest_first.iter().filter(|snapshot| is_of(snapshot, job)).collect();
     let (jobs, all_jobs) = (owners(own.iter().copied()), owners(newest_first.iter()));
+    let unreadable = newest_first.iter().find_map(|snapshot| snapshot.error.as_deref());
     let message = match own.first() {
+        _ if let Some(error) = unreadable => format!("a snapshot in {folder} may be the newest, but is unreadable: {error}"),
         Some(newest) if jobs.len() <= 1 => return Ok(newest.uri.clone()),
         Some(_) => format!("{folder} has snapshots of several jobs named {job}: {}", jobs.join(", ")),
         None if all_jobs.is_empty() => format!("{folder} has no complete snapshot of the job {job}"),
@@ -80,5 +82,9 @@ mod tests {
         }
         assert!(chosen("orders").unwrap_err().message.ends_with("several jobs named orders: shop/orders, staging/orders"));
         assert!(chosen("manual").unwrap_err().message.ends_with("only of shop/clicks, shop/orders, staging/orders"));
+
+        let mut with_damaged = newest_first.clone();
+        with_damaged[0].error = Some("bad index".to_owned());
+        assert!(choose(&with_damaged, "s3://b", "clicks").unwrap_err().message.ends_with("is unreadable: bad index"));
     }
 }

@@ -146,7 +146,7 @@ impl<'a> Launch<'a> {
 
     fn run(&mut self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
         let console = self.console;
-        plan_check::notes(&self.plan, self.file).iter().for_each(|note| console.info(note));
+        plan_check::notes(&self.plan.notes, self.file).iter().for_each(|note| console.info(note));
         let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", printable(text.trim_end()))));
         if let Some(exit) = printed.find(|exit| *exit != Exit::Success) {
             return Ok(exit);

@@ -11,6 +11,7 @@ use tiderace_base::time::Zone;
 use tiderace_views::Scope;
 
 use super::{Catalog, functions, information_schema, pg_catalog, show};
+use crate::values::client_text;
 
 pub(crate) struct QueryScope {
     catalog: Catalog,
@@ -48,7 +49,7 @@ impl Scope for QueryScope {
     }
 
     fn functions(&self) -> Vec<Arc<ScalarUDF>> {
-        self.functions.clone()
+        self.functions.iter().cloned().chain([client_text::function(self.catalog.settings.zone())]).collect()
     }
 
     fn zone(&self) -> Option<Zone> {

@@ -93,7 +93,8 @@ fn text(array: &ArrayRef, pg_type: &Type, zone: Zone) -> Writer {
                 bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]).map(|digit| b"0123456789abcdef"[usize::from(digit)]),
             );
         }),
-        _ => strings(array, |text, out| out.extend(text.as_bytes())),
+        Type::JSON => documents(array),
+        _ => texts(array),
     }
 }
 
@@ -113,7 +114,8 @@ fn binary(array: &ArrayRef, pg_type: &Type) -> Writer {
         Type::INTERVAL => intervals(array, binary_interval),
         Type::BYTEA => byte_strings(array, |bytes, out| out.extend(bytes)),
         Type::NUMERIC => strings(array, numeric::encode),
-        _ => strings(array, |text, out| out.extend(text.as_bytes())),
+        Type::JSON => documents(array),
+        _ => texts(array),
     }
 }
 
@@ -127,6 +129,24 @@ fn strings(array: &ArrayRef, write: fn(&str, &mut Vec<u8>)) -> Writer {
     Box::new(move |row, out| {
         write(values.value(row), out);
         Ok(())
+    })
+}
+
+/// Clients would end a text at its first NUL.
+fn texts(array: &ArrayRef) -> Writer {
+    let values = array.as_string_view().clone();
+    Box::new(move |row, out| match values.value(row).as_bytes() {
+        text if text.contains(&0) => Err(io::ErrorKind::InvalidData.into()),
+        text => out.write_all(text),
+    })
+}
+
+fn documents(array: &ArrayRef) -> Writer {
+    let (values, mut text) = (array.as_string_view().clone(), String::new());
+    Box::new(move |row, out| {
+        text.clear();
+        cells::write_document(values.value(row), &mut text);
+        out.write_all(text.as_bytes())
     })
 }
 

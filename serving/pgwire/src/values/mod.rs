@@ -1,5 +1,6 @@
 //! Arrow values in PostgreSQL's text and binary formats.
 
+pub(crate) mod client_text;
 mod encode;
 mod numeric;
 pub(crate) mod parameters;

@@ -62,6 +62,12 @@ impl Statement {
         &self.0.schema
     }
 
+    /// For each column that is an expression without an alias, the name that PostgreSQL gives it.
+    #[must_use]
+    pub fn postgres_names(&self) -> &[Option<String>] {
+        self.0.query.postgres_names()
+    }
+
     /// The types of `$1`, `$2`, ….
     #[must_use]
     pub fn parameters(&self) -> &[DataType] {

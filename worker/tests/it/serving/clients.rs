@@ -199,12 +199,13 @@ fn check_large_plans(client: &mut Client) {
         format!("SELECT {} FROM items", nested("(@ BETWEEN false AND true)", "(id > 1)")),
         format!("SELECT 1 FROM {}", nested("(SELECT *, * FROM @)", "items")),
         format!("SELECT 1 FROM {}", nested("(SELECT row(id, id) AS id FROM @)", "items")),
-        format!("SELECT 1 FROM items GROUP BY CUBE ({})", nested("@, id", "name")),
+        format!("SELECT 1 FROM items GROUP BY CUBE (name{})", ", id".repeat(14)),
         "SELECT approx_percentile_cont(id, 0.5, 1000000000) FROM items".to_owned(),
         "SELECT * FROM generate_series(1, length(repeat('x', 300000000)))".to_owned(),
     ] {
         assert_fails(client, &sql, "53000 TR-6003");
     }
+    assert_fails(client, &format!("SELECT 1 FROM items GROUP BY CUBE ({})", nested("@, id", "name")), "54001 TR-1525");
 }
 
 fn check_session_limits(mut client: Client) {

@@ -3,6 +3,7 @@
 mod access;
 mod clients;
 mod console;
+mod dialect;
 mod sql_client;
 mod views;
 mod webhook;

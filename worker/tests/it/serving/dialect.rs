@@ -1,0 +1,76 @@
+//! A client's SQL has PostgreSQL's values and names, and cannot harm the job or other clients.
+
+use postgres_protocol::message::frontend;
+
+use super::Served;
+
+const JOB: &str = r#"SET 'table.local-time-zone' = 'Europe/Berlin';
+    CREATE TABLE input (balance DECIMAL(12, 2), seen TIMESTAMPTZ, tags TEXT[], doc JSON) WITH (connector = 'webhook', format = 'json');
+    CREATE MATERIALIZED VIEW accounts AS SELECT * FROM input;
+    CREATE MATERIALIZED VIEW rounded AS SELECT balance::int FROM input;"#;
+
+fn start(folder: &tempfile::TempDir) -> Served {
+    let job = Served::start(folder.path(), JOB, &["--checkpoint-dir=c"]);
+    let row = r#"{"balance": 123456789.12, "seen": "2026-06-01 10:00:00Z", "tags": ["a", "b c"], "doc": "12"}"#;
+    assert_eq!(job.post("input", row).0, 200);
+    job.await_rows("SELECT balance FROM rounded", &["123456789"]);
+    job
+}
+
+/// The name and the type's OID of a query's first column.
+fn first_column(job: &Served, sql: &str) -> (String, u32) {
+    let mut client = job.connect().unwrap();
+    client.send(|out| frontend::query(sql, out)).unwrap();
+    let (tag, body) = client.receive().unwrap();
+    assert_eq!(tag, b'T', "{sql}: {body:?}");
+    let end = 2 + body[2..].iter().position(|byte| *byte == 0).unwrap();
+    (String::from_utf8_lossy(&body[2..end]).into(), u32::from_be_bytes(body[end + 7..end + 11].try_into().unwrap()))
+}
+
+/// The expected values are those of PostgreSQL 15.
+#[test]
+fn values_and_names_are_those_of_postgresql() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = start(&folder);
+    for (expression, value, name) in [
+        ("CAST(balance AS float)", "123456789.12", "balance"),
+        ("a.seen::text", "2026-06-01 12:00:00+02", "seen"),
+        ("'at ' || seen", "at 2026-06-01 12:00:00+02", "?column?"),
+        ("tags::text", r#"{a,"b c"}"#, "tags"),
+        ("seen AT TIME ZONE '+02'", "2026-06-01 08:00:00", "timezone"),
+        ("doc", r#""12""#, "doc"),
+        ("count(*)::int", "1", "count"),
+        ("EXISTS (SELECT 1 FROM accounts)", "t", "exists"),
+        ("rank() OVER (ORDER BY balance)", "1", "rank"),
+        ("ARRAY(SELECT balance FROM accounts)", "{123456789.12}", "array"),
+        ("CASE WHEN balance > 0 THEN 1 END", "1", "case"),
+        ("1::int", "1", "int4"),
+        (r"regexp_count('a' || chr(10), '.')", "2", "regexp_count"),
+    ] {
+        let sql = format!("SELECT {expression} FROM accounts a");
+        assert_eq!((job.query(&sql), first_column(&job, &sql).0), (Ok(vec![value.to_owned()]), name.to_owned()), "{sql}");
+    }
+    assert_eq!(first_column(&job, "SELECT row_number() OVER () AS place FROM accounts"), ("place".to_owned(), 20));
+    assert_eq!(first_column(&job, "SELECT doc::text FROM accounts").1, 25);
+    assert_eq!(first_column(&job, "SELECT * FROM (SELECT count(*) FROM accounts) c").0, "count");
+    assert!(job.query("SELECT 'a' || chr(0)").is_err());
+}
+
+#[test]
+fn heavy_queries_end_and_leave_the_job_to_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = start(&folder);
+    for sql in [
+        "SELECT arrow_cast(NULL, 'FixedSizeList(2000000000, FixedSizeBinary(1000000))')",
+        "SELECT arrow_try_cast(NULL, 'List(FixedSizeBinary(2000000000))')",
+        "SELECT array_has_all(range(20000), range(20000))",
+    ] {
+        let error = job.query(sql).unwrap_err();
+        assert!(error.contains("TR-6003"), "{sql}: {error}");
+    }
+    for _ in 0..4 {
+        let slow = "SET statement_timeout = 500; SELECT regexp_count(repeat('a', 200000), '.*[^a]|a')";
+        assert!(job.query(slow).unwrap_err().contains("TR-6004"));
+    }
+    assert_eq!(job.query("SELECT count(*) FROM accounts").unwrap(), ["1"]);
+}
