@@ -96,9 +96,9 @@ tests:
   - name: only an existing job keeps failing, and only a running one stands still
     interval: 1m
     input_series:
-      - {series: 'tiderace_operator_job_restarts_total{job_namespace="shop", job_name="gone"}', values: "0+1x10 stale"}
+      - {series: 'tiderace_operator_job_failures_total{job_namespace="shop", job_name="gone"}', values: "0+1x10 stale"}
       - {series: 'tiderace_operator_job_phase{job_namespace="shop", job_name="gone", phase="Recovering"}', values: "1x10 stale"}
-      - {series: 'tiderace_operator_job_restarts_total{job_namespace="shop", job_name="sick"}', values: "0+1x30"}
+      - {series: 'tiderace_operator_job_failures_total{job_namespace="shop", job_name="sick"}', values: "0+1x30"}
       - {series: 'tiderace_operator_job_phase{job_namespace="shop", job_name="sick", phase="Recovering"}', values: "1x30"}
       - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="still", type="Running"}', values: "0x30"}
       - {series: 'tiderace_operator_job_phase{job_namespace="shop", job_name="still", phase="Running"}', values: "1x30"}

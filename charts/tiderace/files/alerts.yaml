@@ -52,12 +52,12 @@ groups:
       - alert: TideraceJobRestarts
         # The range still has samples of a job that was deleted since.
         expr: >-
-          sum by (job_namespace, job_name) (increase(tiderace_operator_job_restarts_total[30m])) >= 3
+          sum by (job_namespace, job_name) (increase(tiderace_operator_job_failures_total[30m])) >= 3
           and on (job_namespace, job_name) tiderace_operator_job_phase
         labels: {severity: warning}
         annotations:
           summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} keeps failing"
-          description: "Its worker was restarted {{ $value | humanize }} times within half an hour."
+          description: "Its worker failed {{ $value | humanize }} times within half an hour."
           runbook: "kubectl tiderace -n {{ $labels.job_namespace }} status {{ $labels.job_name }} shows the last errors"
       - alert: TideraceSnapshotsFail
         expr: max by (job_namespace, job_name) (tiderace_operator_job_condition{type="SnapshotFailing"}) == 1

@@ -32,6 +32,7 @@ struct Inner {
     job_condition: IntGaugeVec,
     job_replicas: IntGaugeVec,
     job_restarts: IntCounterVec,
+    job_failures: IntCounterVec,
     job_lag: GaugeVec,
     job_last_snapshot: IntGaugeVec,
     operation_seconds: HistogramVec,
@@ -47,6 +48,8 @@ struct Seen {
     uid: String,
     phase: Option<Phase>,
     restarts: u64,
+    /// The second of the last failure.
+    failed_at: i64,
     /// The operation's kind and step, with the millisecond in which it began.
     step: Option<(String, String, i64)>,
 }
@@ -108,6 +111,11 @@ impl Metrics {
             job_restarts: counters(
                 "job_restarts_total",
                 "Worker failures and replaced pods of a job",
+                &["job_namespace", "job_name"],
+            ),
+            job_failures: counters(
+                "job_failures_total",
+                "Worker failures of a job that count against its restart policy",
                 &["job_namespace", "job_name"],
             ),
             job_lag,
@@ -193,11 +201,14 @@ impl Metrics {
         let labels = [job.namespace.as_str(), job.name.as_str()];
         let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         let count = status.restarts.as_ref().map_or(0, |r| r.count);
+        let failures = || status.restarts.iter().flat_map(|restarts| &restarts.window).map(|time| time.0.as_second());
+        let failed_at = failures().max().unwrap_or(0);
         let key = (job.namespace.clone(), job.name.clone());
         if jobs.get(&key).is_some_and(|seen| seen.uid != job.uid) {
             self.remove(&key, jobs.remove(&key));
         }
-        let seen = jobs.entry(key).or_insert_with(|| Seen { uid: job.uid.clone(), phase: None, restarts: count, step: None });
+        let seen =
+            jobs.entry(key).or_insert_with(|| Seen { uid: job.uid.clone(), phase: None, restarts: count, failed_at, step: None });
         if seen.phase != status.phase {
             self.remove_phase(labels, seen.phase);
             seen.phase = status.phase;
@@ -226,6 +237,8 @@ impl Metrics {
         self.set_lag(labels, status.lag);
         self.0.job_restarts.with_label_values(&labels).inc_by(count.saturating_sub(seen.restarts));
         seen.restarts = count;
+        self.0.job_failures.with_label_values(&labels).inc_by(failures().filter(|at| *at > seen.failed_at).count() as u64);
+        seen.failed_at = seen.failed_at.max(failed_at);
         let step =
             status.operation.as_ref().map(|o| (format!("{:?}", o.kind), format!("{:?}", o.step), o.step_at.0.as_millisecond()));
         if step != seen.step {
@@ -282,6 +295,7 @@ impl Metrics {
             let _absent = self.0.job_replicas.remove_label_values(&[labels[0], labels[1], kind]);
         }
         let _absent = self.0.job_restarts.remove_label_values(&labels);
+        let _absent = self.0.job_failures.remove_label_values(&labels);
         self.set_lag(labels, None);
         self.set_last_snapshot(labels, None);
     }

@@ -267,8 +267,17 @@ pub fn condition(job: &Value, kind: &str) -> Value {
 }
 
 pub fn context(server: &ApiServer, clock: &Arc<AtomicU64>, whole_pass_interval: Duration) -> Arc<Context> {
+    context_with_image(server, clock, whole_pass_interval, "tiderace:1")
+}
+
+pub fn context_with_image(
+    server: &ApiServer,
+    clock: &Arc<AtomicU64>,
+    whole_pass_interval: Duration,
+    image: &str,
+) -> Arc<Context> {
     let options = Options {
-        default_image: "tiderace:1".to_owned(),
+        default_image: image.to_owned(),
         image_pull_policy: None,
         operator_namespace: "tiderace-system".to_owned(),
         planner_url: Some("http://planner.tiderace-system.svc:8080".parse().unwrap()),

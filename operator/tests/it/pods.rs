@@ -5,7 +5,7 @@ use tiderace_crds::admin::WorkerState;
 
 use crate::JOBS;
 use crate::api_server::ApiServer;
-use crate::operator::{Cluster, World, condition};
+use crate::operator::{Cluster, World, condition, context_with_image};
 use crate::several_workers::{job, pod_uids};
 
 pub async fn running(spec: Value) -> World {
@@ -256,6 +256,30 @@ async fn a_changed_secret_restarts_only_a_job_that_asks_for_it() {
         world.passes(20).await;
         world.until_ready("Running").await;
         assert_eq!(world.server.state().epochs.len(), starts, "{secret}");
+    }
+}
+
+#[tokio::test]
+async fn a_changed_secret_restarts_a_job_whose_change_is_refused() {
+    let mut world = World::new();
+    put_secret(&world.server, "kafka", json!({"password": "1"}));
+    world.change(json!({"sql": with_password(), "restartOnSecretChange": true}));
+    world.until_ready("Running").await;
+    world.passes(2).await;
+    held_back(&mut world, json!({"template": {"spec": {"hostPID": true}}}), "ForbiddenTemplate").await;
+    put_secret(&world.server, "kafka", json!({"password": "2"}));
+    world.passes(30).await;
+    assert_eq!(world.server.state().epochs, [1, 2]);
+}
+
+#[tokio::test]
+async fn a_rescale_keeps_the_image_after_the_default_has_changed() {
+    let mut world = running(json!({})).await;
+    world.context = context_with_image(&world.server, &world.clock, std::time::Duration::ZERO, "tiderace:2");
+    for (change, image) in [(json!({"replicas": 2}), "tiderace:1"), (json!({"sql": {"inline": "SELECT 2"}}), "tiderace:2")] {
+        world.change(change);
+        world.until_ready("Running").await;
+        assert_eq!(job(&world.server)["status"]["deployed"]["image"], image);
     }
 }
 

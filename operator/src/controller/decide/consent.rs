@@ -79,7 +79,7 @@ impl Pass<'_> {
     pub(super) fn unavailable_worker(&self) -> Option<Reason> {
         let pod = self.stuck_pod()?;
         let message = format!(
-            "the change waits for the pod {pod}, which cannot be stopped while its node is unreachable: recover or delete the node"
+            "the change waits for the pod {pod}, whose node is unreachable or drained: recover, uncordon or delete the node"
         );
         Some(Reason::new("WorkerUnavailable", message))
     }

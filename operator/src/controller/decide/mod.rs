@@ -603,11 +603,12 @@ impl Pass<'_> {
     }
 }
 
-/// Whether a worker failed because it could not connect to the server of a source or sink. The codes also cover files.
+/// Whether a worker failed because a server is away. The codes of sources and sinks also cover files and permissions.
 fn is_server_away(cause: &str) -> bool {
     let cause = cause.to_lowercase();
-    ["tr-3006", "tr-3007"].iter().any(|code| cause.contains(code))
-        && ["connect", "reach", "broker", "timed out", "resolve", "lookup"].iter().any(|word| cause.contains(word))
+    let words = ["connect", "reach", "broker", "timed out", "resolve", "lookup", "answered 5", "answered 429"];
+    cause.contains("tr-4014")
+        || ["tr-3006", "tr-3007"].iter().any(|code| cause.contains(code)) && words.iter().any(|word| cause.contains(word))
 }
 
 /// The requeue delay after having waited for `waited`, in milliseconds.

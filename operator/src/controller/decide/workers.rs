@@ -68,9 +68,12 @@ impl Pass<'_> {
         self.hosts.contains_key(&self.ordinal(pod))
     }
 
-    /// A pod on a lost node, without which the job runs. A new epoch could not begin until that pod is gone.
+    /// A pod on a lost or drained node, without which the job runs. A new epoch could not begin without it.
     pub(super) fn stuck_pod(&self) -> Option<&str> {
-        let is_lost = |pod: &&PodFacts| pod.is_deleting || (pod.is_running && self.reply(self.ordinal(pod)).is_none());
+        let is_lost = |pod: &&PodFacts| {
+            let is_unschedulable = pod.problem.as_ref().is_some_and(|problem| problem.reason == "PodUnschedulable");
+            pod.is_deleting || is_unschedulable || (pod.is_running && self.reply(self.ordinal(pod)).is_none())
+        };
         self.observed.pods.iter().filter(|pod| self.is_hosted(pod)).find(is_lost).map(|pod| pod.name.as_str())
     }
 

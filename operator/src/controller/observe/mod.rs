@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
-use tiderace_crds::v1alpha1::{DesiredState, OutcomeKind, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{DesiredState, OutcomeKind, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign, foreign_metadata, is_orphan};
 use crate::controller::cache::StatementsVersion;
@@ -34,7 +34,7 @@ use crate::controller::plan_check::needs_check;
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names;
 use crate::controller::render::names::{JOB_LABEL, REVISION_ANNOTATION};
-use crate::controller::render::{TemplateInput, beyond_restricted, order_of, workers_of};
+use crate::controller::render::{START_ORDER_VERSION, TemplateInput, beyond_restricted, order_of, workers_of};
 use crate::controller::revisions::revision;
 use crate::controller::serving::{self, ServingChanges};
 use crate::controller::validation::invalid;
@@ -82,6 +82,15 @@ impl std::fmt::Debug for Observation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Observation").field("observed", &self.observed).field("revision", &self.revision).finish_non_exhaustive()
     }
+}
+
+/// The running image, if the manifest changes only `replicas`: an autoscaler must not decide when a job is upgraded.
+fn image_of_rescale<'a>(job: &Job, status: &'a StreamingJobStatus, statements: Option<&str>) -> Option<&'a String> {
+    let deployed = status.deployed.as_ref().filter(|deployed| deployed.renderer_version >= START_ORDER_VERSION)?;
+    let mut before = StreamingJobSpec::clone(&job.spec);
+    before.replicas = worker_count(&status.workers);
+    (before.replicas != job.spec.replicas && names::revision(&job.name, &before, statements?) == deployed.revision)
+        .then_some(&deployed.image)
 }
 
 impl Context {
@@ -144,6 +153,13 @@ impl Context {
         if let Target::Revision(revision) = &target {
             self.compare_pods(job, status, revision, own.iter().copied().zip(&mut facts).collect(), &mut relabels).await?;
         }
+        if let Some(running) = self.spec_behind_refused_change(job, status, &target).await?
+            && let Some(digest) = self.secrets_digest(job, &running).await?
+        {
+            for (pod, facts) in own.iter().zip(&mut facts).filter(|(_, facts)| !facts.is_deleting) {
+                facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut relabels);
+            }
+        }
         for ordinal in absent(job, all, &facts).into_iter().filter(|_| set.is_some()) {
             match self.unlabelled_pod(job, ordinal, now).await? {
                 Some(Ok(stray)) => facts.push(stray),
@@ -165,7 +181,8 @@ impl Context {
         {
             target = Target::Missing(problem);
         }
-        let image = job.spec.image.clone().unwrap_or_else(|| self.options.default_image.clone());
+        let image = job.spec.image.as_ref().or(image_of_rescale(job, status, statements.as_deref()));
+        let image = image.unwrap_or(&self.options.default_image).clone();
         let mut warnings = self.cache.passes.warnings(&job.uid);
         if let (Target::Revision(revision), Some(text)) = (&target, &statements) {
             let input = self.render_input(job, &job.spec, text, revision, &image);
@@ -299,7 +316,7 @@ impl Context {
         pods: Vec<(&Pod, &mut PodFacts)>,
         relabels: &mut Vec<Relabel>,
     ) -> Result<(), kube::Error> {
-        let digest = if pods.is_empty() { None } else { self.secrets_digest(job).await? };
+        let digest = if pods.is_empty() { None } else { self.secrets_digest(job, &job.spec).await? };
         for (pod, facts) in pods {
             if facts.is_deleting || pod.annotations().get(REVISION_ANNOTATION).is_none_or(|found| found != revision) {
                 continue;
@@ -308,6 +325,37 @@ impl Context {
             facts.has_stale_secrets = digest.as_ref().is_some_and(|digest| references::has_stale_secrets(pod, digest, relabels));
         }
         Ok(())
+    }
+
+    /// The spec that the pods keep running with because the manifest is refused, if they follow their Secrets.
+    async fn spec_behind_refused_change(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        target: &Target,
+    ) -> Result<Option<StreamingJobSpec>, kube::Error> {
+        let Some(deployed) = status.deployed.as_ref().filter(|_| job.spec.restart_on_secret_change == Some(true)) else {
+            return Ok(None);
+        };
+        let is_refused = match target {
+            Target::Revision(revision) => {
+                *revision != deployed.revision
+                    && status.plan.as_ref().is_some_and(|plan| plan.revision == *revision && !plan.valid)
+            }
+            Target::Refused(_) => true,
+            Target::Missing(_) => false,
+        };
+        if !is_refused || status.operation.is_some() {
+            return Ok(None);
+        }
+        match self.read_revision(job, &deployed.revision).await {
+            Ok((mut spec, _)) => {
+                spec.restart_on_secret_change = Some(true);
+                Ok(Some(spec))
+            }
+            Err(ExecuteError::Kube { error, .. }) => Err(*error),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Whether the job has finished, and the manifest is another revision with the same statements and settings.
@@ -436,7 +484,7 @@ impl Context {
     pub(crate) fn render_input<'a>(
         &'a self,
         job: &'a Job,
-        spec: &'a tiderace_crds::v1alpha1::StreamingJobSpec,
+        spec: &'a StreamingJobSpec,
         statements: &'a str,
         revision: &'a str,
         image: &'a str,

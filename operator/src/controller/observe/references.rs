@@ -185,13 +185,13 @@ impl Context {
     }
 
     /// A digest of the values that the job reads from Secrets, if it follows any and all that it needs exist.
-    pub(super) async fn secrets_digest(&self, job: &Job) -> Result<Option<String>, kube::Error> {
+    pub(super) async fn secrets_digest(&self, job: &Job, spec: &StreamingJobSpec) -> Result<Option<String>, kube::Error> {
         let api = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
         let mut parts = Vec::new();
-        for (name, key) in followed_secrets(&job.spec) {
+        for (name, key) in followed_secrets(spec) {
             let Some(secret) = api.get_opt(name).await? else {
                 let is_optional = |reference: Reference<'_>| reference.name == name && reference.is_optional;
-                if job.spec.template.iter().flat_map(references).any(is_optional) {
+                if spec.template.iter().flat_map(references).any(is_optional) {
                     continue;
                 }
                 return Ok(None);

@@ -32,9 +32,11 @@ fn merge_to(base: Value, over: &Value, depth: usize) -> Value {
         }
         (Value::Array(items), Value::Array(changes)) if is_named(&items) && (is_named(changes) || changes.is_empty()) => {
             let mut items = items;
-            for change in changes {
-                let name = &change["name"];
-                match items.iter_mut().find(|item| item["name"] == *name) {
+            for (at, change) in changes.iter().enumerate() {
+                let (name, path) = (&change["name"], &change["mountPath"]);
+                // A volume may be mounted several times. The first mount of a name may move the operator's.
+                let is_further = !path.is_null() && changes[..at].iter().any(|earlier| earlier["name"] == *name);
+                match items.iter_mut().find(|item| item["name"] == *name && (!is_further || item["mountPath"] == *path)) {
                     Some(item) => *item = merge_to(item.take(), change, depth + 1),
                     None => items.push(change.clone()),
                 }
@@ -65,6 +67,14 @@ mod tests {
             merge(base, &over),
             json!({"a": 1, "b": {"d": 2}, "list": [{"name": "x", "v": 1, "w": 2}, {"name": "y"}, {"name": "z"}], "plain": [3]})
         );
+    }
+
+    #[test]
+    fn a_volume_can_be_mounted_twice() {
+        let mount = |name: &str, path: &str| json!({"name": name, "mountPath": path});
+        let over = json!([mount("certs", "/a"), mount("certs", "/b"), mount("tmp", "/scratch")]);
+        let expected = json!([mount("tmp", "/scratch"), mount("certs", "/a"), mount("certs", "/b")]);
+        assert_eq!(merge(json!([mount("tmp", "/tmp")]), &over), expected);
     }
 
     #[test]

@@ -671,6 +671,19 @@ mod tests {
     }
 
     #[test]
+    fn a_check_may_share_a_node_with_workers_that_may_not() {
+        let rule = json!({"labelSelector": {"matchLabels": {"alone": "yes"}}, "topologyKey": "kubernetes.io/hostname"});
+        let template = json!({
+            "metadata": {"labels": {"team": "shop", "alone": "yes"}},
+            "spec": {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [rule]}}},
+        });
+        let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "template": template}));
+        let check = &plan(&spec).check_job_of(CheckSize::Small)["spec"]["template"];
+        assert_eq!((&check["metadata"]["labels"]["team"], &check["metadata"]["labels"]["alone"]), (&json!("shop"), &Value::Null));
+        assert!(check["spec"]["affinity"]["podAntiAffinity"].is_null());
+    }
+
+    #[test]
     fn empty_lists_take_nothing_away() {
         let empty = json!({"spec": {"volumes": [], "containers": [{"name": "worker", "env": [], "volumeMounts": []}]}});
         let with = spec(json!({"sql": {"inline": "SELECT 1"}, "template": empty}));

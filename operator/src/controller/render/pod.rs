@@ -309,6 +309,18 @@ impl CheckSize {
     }
 }
 
+/// Removes the rules that keep workers apart, and the labels by which those of the running workers would keep this pod away.
+fn allow_beside_workers(template: &mut Value) {
+    let affinity = template.pointer_mut("/spec/affinity").and_then(Value::as_object_mut);
+    let Some(rules) = affinity.and_then(|affinity| affinity.remove("podAntiAffinity")) else { return };
+    let Some(labels) = template["metadata"]["labels"].as_object_mut() else { return };
+    for rule in rules["requiredDuringSchedulingIgnoredDuringExecution"].as_array().into_iter().flatten() {
+        let selector = &rule["labelSelector"];
+        let tests = |key: &str| selector["matchExpressions"].as_array().into_iter().flatten().any(|test| test["key"] == key);
+        labels.retain(|key, _| selector["matchLabels"].get(key).is_none() && !tests(key));
+    }
+}
+
 /// The pod that checks a revision's plan: a stripped-down worker pod, so that a namespace that admits one admits the other.
 #[must_use]
 pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value {
@@ -331,6 +343,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
             container[field] = worker[field].clone();
         }
     }
+    allow_beside_workers(&mut template);
     if let Some(pod) = template["spec"].as_object_mut() {
         for field in ["initContainers", "topologySpreadConstraints", "readinessGates", "resourceClaims", "resources", "hostname"]
         {
