@@ -73,7 +73,8 @@ fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
     let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
     ["daily-1", "daily-2"].iter().for_each(|topic| broker.topic(topic, 1));
     broker.send_numbers("daily-1", 1, 0..5);
-    let table = broker.table("t (n BIGINT)", "daily-.", &["'scan.missing-topic-timeout' = '0'"]);
+    let options = ["'scan.missing-topic-timeout' = '0'", "'scan.topic-partition-discovery.interval' = '200 ms'"];
+    let table = broker.table("t (n BIGINT)", "daily-.", &options);
     let sql = table.replace("'topic' =", "'topic-pattern' =") + TOTALS;
     let pipeline = kept(&sql, directory.path()).start().unwrap();
     until(|| view(&pipeline) == ["5 10"]);
