@@ -274,7 +274,7 @@ async fn a_changed_secret_restarts_a_job_whose_change_is_refused() {
 
 #[tokio::test]
 async fn a_rescale_keeps_the_image_after_the_default_has_changed() {
-    let mut world = running(json!({})).await;
+    let mut world = running(json!({"storage": {"size": "1Gi"}})).await;
     world.context = context_with_image(&world.server, &world.clock, std::time::Duration::ZERO, "tiderace:2");
     for (change, image) in [(json!({"replicas": 2}), "tiderace:1"), (json!({"sql": {"inline": "SELECT 2"}}), "tiderace:2")] {
         world.change(change);

@@ -153,13 +153,6 @@ impl Context {
         if let Target::Revision(revision) = &target {
             self.compare_pods(job, status, revision, own.iter().copied().zip(&mut facts).collect(), &mut relabels).await?;
         }
-        if let Some(running) = self.spec_behind_refused_change(job, status, &target).await?
-            && let Some(digest) = self.secrets_digest(job, &running).await?
-        {
-            for (pod, facts) in own.iter().zip(&mut facts).filter(|(_, facts)| !facts.is_deleting) {
-                facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut relabels);
-            }
-        }
         for ordinal in absent(job, all, &facts).into_iter().filter(|_| set.is_some()) {
             match self.unlabelled_pod(job, ordinal, now).await? {
                 Some(Ok(stray)) => facts.push(stray),
@@ -197,6 +190,13 @@ impl Context {
                     let text = not_restricted(&field, "remove it, or run the operator with --allow-privileged-pods");
                     target = Target::Refused(Reason::new("ForbiddenTemplate", text));
                 }
+            }
+        }
+        if let Some(running) = self.spec_behind_refused_change(job, status, &target).await?
+            && let Some(digest) = self.secrets_digest(job, &running).await?
+        {
+            for (pod, facts) in own.iter().zip(&mut facts).filter(|(_, facts)| !facts.is_deleting) {
+                facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut relabels);
             }
         }
         self.read_events(job, all, set.as_ref(), status, &mut facts, now).await?;

@@ -132,7 +132,7 @@ fn a_database_that_has_gone_back_stops_an_at_least_once_sink() {
         until("the row since the checkpoint", || site.server.sql("SELECT string_agg(k::text, ' ' ORDER BY k) FROM t") == "1 3");
         job.stop().unwrap();
         drop(job);
-        site.server.sql("DELETE FROM tiderace_writes");
+        site.server.sql("DELETE FROM tiderace_writes WHERE worker >= 0");
         site.refused(&accepting, "has lost rows");
     }
 }
