@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use tiderace_access::HttpError;
 use tiderace_base::error::Code;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::errors::{bad_body, busy, error, too_large};
 use crate::record::BODY_BYTES_MAX;
@@ -61,9 +61,21 @@ pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
+    let slow_at = Instant::now() + SLOW_UPLOAD;
+    let give_way = || async {
+        sleep_until(slow_at).await;
+        budget.shortage.notified().await;
+    };
     let collect = async {
         let (mut bytes, mut reserved) = (Vec::new(), budget.reserve(0).await?);
-        while let Some(frame) = body.frame().await {
+        loop {
+            // Only an upload that waits for its client gives way, not one that waits for memory.
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                () = give_way() => return Err(too_many()),
+            };
+            let Some(frame) = frame else { break };
             let frame = frame.map_err(|_| bad_body("the body is incomplete", Code::BadRecord))?;
             let Some(data) = frame.data_ref() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {
@@ -74,16 +86,7 @@ pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec
         }
         Ok((bytes, reserved))
     };
-    let give_way = async {
-        sleep(SLOW_UPLOAD).await;
-        budget.shortage.notified().await;
-    };
-    let received = tokio::select! {
-        biased;
-        received = timeout(RECEIVE_TIMEOUT, collect) => received,
-        () = give_way => return Err(too_many()),
-    };
-    received.unwrap_or_else(|_| {
+    timeout(RECEIVE_TIMEOUT, collect).await.unwrap_or_else(|_| {
         let message = format!("the body did not arrive within {} seconds", RECEIVE_TIMEOUT.as_secs());
         Err(error(StatusCode::REQUEST_TIMEOUT, Code::ClientLimit, message, "send smaller requests"))
     })
