@@ -344,7 +344,9 @@ impl Assigner {
         }
         let unread = self.splits[at].high.load(Relaxed) - position.offset;
         // The topics of a pattern come and go. While the job was stopped, one may have had more records.
-        let is_done = matches!(self.scan.topics, Topics::Pattern(_)) && self.seen.contains(&at) && unread <= 0;
+        // A job that accepts losses keeps its offset, in case the topic comes back.
+        let may_forget = matches!(self.scan.topics, Topics::Pattern(_)) && !self.scan.continues_after_loss;
+        let is_done = may_forget && self.seen.contains(&at) && unread <= 0;
         if is_done {
             tracing::info!(
                 table = self.scan.table,
