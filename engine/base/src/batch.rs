@@ -6,6 +6,9 @@ use arrow::array::{Array, ArrayData, AsArray, RecordBatch};
 use arrow::buffer::{Buffer, ScalarBuffer};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 
+/// In a source of upserts, the weight of a row that replaces its key's row, and is ignored if the job has none.
+pub const REFRESH_WEIGHT: i64 = 1 << 20;
+
 /// The multiplicity of each row of a batch: +1 inserts a row, −1 retracts one. Order inside an epoch has no meaning.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Weights {

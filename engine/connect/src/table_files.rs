@@ -76,6 +76,14 @@ pub fn read_in_all_tables(folder: &Path, name: &str) -> Result<Vec<(PathBuf, Str
     Ok(found)
 }
 
+/// The file as the job's other tables have it, the most recently written first. One of them may be this table before a rename.
+pub fn read_in_other_tables(folder: &Path, name: &str) -> Result<Vec<String>> {
+    let mut found = read_in_all_tables(folder, name)?;
+    found.retain(|(other, _)| other.file_name() != folder.file_name());
+    found.sort_by_cached_key(|(other, _)| other.join(name).metadata().and_then(|file| file.modified()).ok());
+    Ok(found.into_iter().rev().map(|(_, text)| text).collect())
+}
+
 /// Not durable.
 pub fn remove(folder: &Path, name: &str) -> Result<()> {
     fs::remove_file(folder.join(name)).map_err(|error| failed("remove", &folder.join(name), &error))

@@ -158,6 +158,7 @@ codes! {
     OutputRepeats = 4012, User, "Restore would repeat output";
     CheckpointsInUse = 4013, User, "Checkpoint directory belongs to another job";
     CheckpointStoreUnavailable = 4014, Retryable, "Checkpoint store is unavailable";
+    CheckpointInFuture = 4015, User, "Checkpoint is ahead of the clock";
     // --- several workers
     RunInterrupted = 5000, Retryable, "Run interrupted by another worker";
     PeerMismatch = 5001, User, "Worker belongs to another job, build or plan";

@@ -15,6 +15,9 @@ use std::fmt;
 pub use code::{Class, Code};
 pub use record::RefusedRecord;
 
+/// Ends the hint of an outage. Programs build a [`Diagnostic`], so it can't gain a field for that.
+const OUTAGE_HINT: &str = "start the job again when the server can be reached";
+
 /// A range in the SQL text of a job: byte offsets, `start <= end`, both on character boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Span {
@@ -69,6 +72,19 @@ impl Diagnostic {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Says that a server is away, so that the job may succeed unchanged when it is back. Call it after [`Self::hint`].
+    #[must_use]
+    pub fn of_outage(mut self) -> Self {
+        self.hint = Some(self.hint.map_or_else(|| OUTAGE_HINT.to_owned(), |hint| format!("{hint}; {OUTAGE_HINT}")));
+        self
+    }
+
+    /// See [`Self::of_outage`].
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        self.code == Code::CheckpointStoreUnavailable || self.hint.as_ref().is_some_and(|hint| hint.ends_with(OUTAGE_HINT))
     }
 
     /// Who has to act.

@@ -126,7 +126,7 @@ impl Retries {
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
         self.run(action, || Attempt::spawn(start()?.map_err(|reason| (Kind::Transient, reason))))
-            .map_err(|failure| if failure.kind == Kind::Transient { failure.error.hint(hint) } else { failure.error })
+            .map_err(|failure| if failure.kind == Kind::Transient { failure.error.hint(hint).of_outage() } else { failure.error })
     }
 
     /// Waits for attempts from `start` until one succeeds or fails for good. `action` completes "cannot …".
@@ -153,7 +153,8 @@ impl Retries {
             }
             let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME_MAX;
             if kind != Kind::Transient || !(has_time || self.is_unlimited.load(Ordering::Relaxed)) || !self.sleep(pause) {
-                return Err(Failure::new(kind, self.access.unavailable(), action, &reason));
+                let Failure { kind, error } = Failure::new(kind, self.access.unavailable(), action, &reason);
+                return Err(Failure { kind, error: if kind == Kind::Transient { error.of_outage() } else { error } });
             }
             pause = PAUSE_MAX.min(pause * 2);
         }

@@ -170,6 +170,8 @@ impl WriteHistory {
     /// The stamp for a write. Calls must not overlap until it is [recorded](Self::record).
     #[must_use]
     pub fn next(&self, time_us: i64, version: u64) -> WriteStamp {
+        // The job's clock may have been reset to before its checkpoint.
+        let time_us = self.checkpoint.map_or(time_us, |(found_us, _)| found_us.max(time_us));
         let first = WriteStamp { time_us, version, sequence: 0, worker: self.worker };
         self.latest().map_or(first, |last| WriteStamp { sequence: last.sequence + 1, ..first.max(last) })
     }

@@ -1,4 +1,4 @@
-//! Notices that the target of a sink's updates was replaced by another of the same name. A job writes a key only when it changes,
+//! Notices that the target of a sink's updates was emptied, or replaced by another of the same name. A job writes a key only when it changes,
 //! so the new one would lack all other keys for good.
 
 use std::path::PathBuf;
@@ -20,6 +20,9 @@ pub struct TargetIdentity {
     pub id: String,
     /// Changes when all that the server holds is copied to another. Empty if unknown.
     pub server: String,
+    /// Changes when the target is emptied at once, and perhaps when it is rewritten. Empty if the server can't tell.
+    #[serde(default)]
+    pub storage: String,
     /// How many partitions the keys are spread over; 0 if the server places them.
     pub partitions: i32,
 }
@@ -50,7 +53,11 @@ impl KnownTarget {
         let mut files = table_files::read_in_revisions(&checkpoints.folder, Self::FILE)?;
         files.extend(table_files::read(&checkpoints.folder, Self::FILE)?);
         let records = files.iter().map(|text| serde_json::from_str::<Record>(text)).collect::<Result<Vec<_>, _>>();
-        let mut records = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?.into_iter();
+        let own = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?;
+        let is_here =
+            |old: &Record| old.identity.id == found.id || !found.server.is_empty() && old.identity.server == found.server;
+        let others = table_files::read_in_other_tables(&checkpoints.folder, Self::FILE)?;
+        let mut records = own.into_iter().chain(others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here));
         // A job without state writes all its rows again.
         let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
         let record = earlier.unwrap_or_else(|| Record { name: name.to_owned(), identity: found.clone(), is_written: false });
@@ -70,24 +77,25 @@ impl KnownTarget {
         let (name, known) = (&record.name, &record.identity);
         let is_other_server = !found.server.is_empty() && found.server != known.server;
         if found.id == known.id || found.id.is_empty() {
+            if found.storage != known.storage {
+                if record.is_written && !known.storage.is_empty() && !has_rows()? {
+                    self.accept(&found.storage, format!("{name} was truncated, so it lacks the rows that the job has written"))?;
+                }
+            } else if !is_other_server {
+                return Ok(());
+            }
+            record.identity.storage.clone_from(&found.storage);
             if is_other_server {
                 record.identity.server.clone_from(&found.server);
-                self.store(&record)?;
             }
-            return Ok(());
+            return Ok(self.store(&record)?);
         }
         let is_moved = known.id.is_empty() || is_other_server && !known.server.is_empty() && has_rows()?;
         if record.is_written && !is_moved {
-            let message = format!("{name} was deleted and created again, so it may lack the rows that the job has written");
-            if self.accepted.as_ref() != Some(&found.id) {
-                let hint = format!(
-                    "fill it again with a new checkpoint directory; if it has those rows, or to go on without them, set \
-                     '{ACCEPT_LOSS}' = '{}'",
-                    found.id
-                );
-                return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
-            }
-            tracing::warn!(code = %Code::CommitMismatch, "{message}");
+            self.accept(
+                &found.id,
+                format!("{name} was deleted and created again, so it may lack the rows that the job has written"),
+            )?;
         }
         let partitions = if is_moved { known.partitions.min(found.partitions) } else { found.partitions };
         record.identity = TargetIdentity { partitions, ..found.clone() };
@@ -104,6 +112,18 @@ impl KnownTarget {
     #[must_use]
     pub fn partitions(&self) -> i32 {
         self.record().identity.partitions
+    }
+
+    /// Fails with `message` unless the user has accepted the loss `id`.
+    fn accept(&self, id: &str, message: String) -> Result<()> {
+        if self.accepted.as_deref() == Some(id) {
+            tracing::warn!(code = %Code::CommitMismatch, "{message}");
+            return Ok(());
+        }
+        Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
+            "fill it again with a new checkpoint directory; if it has those rows, or to go on without them, set \
+             '{ACCEPT_LOSS}' = '{id}'"
+        )))
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {

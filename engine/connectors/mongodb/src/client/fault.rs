@@ -89,9 +89,9 @@ impl Fault {
                 unreadable(Code::DatabaseRefused, "the server's certificate is not trusted, or is for another host")
                     .hint("name its CA with tlsCAFile in 'connection.options', and use a host name that it lists")
             }
-            Self::Unavailable(why) => {
-                unreadable(Code::SourceUnavailable, &why).hint("check 'hosts', and tls and replicaSet in 'connection.options'")
-            }
+            Self::Unavailable(why) => unreadable(Code::SourceUnavailable, &why)
+                .hint("check 'hosts', and tls and replicaSet in 'connection.options'")
+                .of_outage(),
             Self::SnapshotExpired => unreadable(Code::SourceUnavailable, "the snapshot has expired"),
             Self::OplogLost => unreadable(Code::ChangesGone, "the oplog no longer has the job's position")
                 .hint(format!("keep the oplog longer with replSetResizeOplog; {START_OVER}")),

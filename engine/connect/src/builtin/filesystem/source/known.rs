@@ -26,6 +26,8 @@ use crate::ids::CoreId;
 const NAMES_MAX: usize = 1_000_000;
 /// How many files are recognised after a rename.
 const RENAMES_MAX: usize = 100_000;
+/// A removed file is forgotten once another has arrived this much later, µs.
+const REMOVED_KEPT_US: i64 = 7 * 86_400_000_000;
 /// Items per piece.
 const PIECE_ITEMS: usize = 256;
 /// Position entries from this key on hold pieces of names, pieces of renames, and `Rest`; lower keys are splits.
@@ -60,6 +62,8 @@ pub struct KnownFiles {
     next_horizon_us: i64,
     earlier_horizons_us: Vec<Vec<i64>>,
     reported: Option<Rest>,
+    /// At the last sweep: the time of the newest file, and the old names that were missing.
+    swept: (i64, HashSet<u64>),
 }
 
 /// The part of a position that isn't stored in pieces.
@@ -103,6 +107,7 @@ impl KnownFiles {
             next_horizon_us: i64::MIN,
             earlier_horizons_us: Vec::new(),
             reported: None,
+            swept: (i64::MIN, HashSet::new()),
         }
     }
 
@@ -188,6 +193,25 @@ impl KnownFiles {
         if self.names.len() < count {
             self.name_pieces.remove(|[name]| names.contains(name));
         }
+    }
+
+    /// Forgets old files that are missing from `present`, as they were at the last call. A folder to which no file has come since
+    /// may only be unmounted, so nothing is forgotten then.
+    pub fn sweep(&mut self, present: &HashSet<u64>) {
+        let names = || {
+            let renamed = self.rename_pieces.with_times().map(|(us, [_, name])| (us, name));
+            self.name_pieces.with_times().map(|(us, [name])| (us, name)).chain(renamed)
+        };
+        let newest_us = names().map(|(us, _)| us).max().unwrap_or(i64::MIN);
+        let mut missing: HashSet<u64> = names().map(|(_, name)| name).filter(|name| !present.contains(name)).collect();
+        names()
+            .filter(|(us, _)| *us >= newest_us.saturating_sub(REMOVED_KEPT_US))
+            .for_each(|(_, name)| _ = missing.remove(&name));
+        let (before_us, mut removed) = std::mem::replace(&mut self.swept, (newest_us, missing));
+        removed.retain(|name| newest_us > before_us && self.swept.1.contains(name));
+        self.forget(&removed);
+        self.renames.retain(|_, name| !removed.contains(name));
+        self.rename_pieces.remove(|[_, name]| removed.contains(name));
     }
 
     /// Ends a scan of the folder, once all its files were [seen](Self::see).
@@ -376,6 +400,10 @@ impl<const N: usize> Pieces<N> {
                 self.changed.insert(number);
             }
         }
+        while self.pieces.len() > 1 && self.pieces.pop_front_if(|piece| piece.items.is_empty()).is_some() {
+            self.changed.insert(self.first);
+            self.first += 1;
+        }
     }
 
     fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
@@ -456,6 +484,22 @@ mod tests {
         assert_eq!(again.name_before(&file("/in/renamed", 5, 0)), Some(name_of(Path::new("/in/5"))));
         assert_eq!(again.name_before(&file("/in/5", 5, 0)), None);
         assert_eq!(again.name_before(&file("/in/new", 600, 0)), None);
+    }
+
+    #[test]
+    fn removed_files_leave_the_position_after_a_week_of_newer_ones() {
+        let (mut known, mut position) = (KnownFiles::new(ALONE), Position::new());
+        let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * REMOVED_KEPT_US / 1000);
+        let present = HashSet::from([name_of(&of(300).path)]);
+        (0..4000).for_each(|number| assert!(known.see(&of(number), false)));
+        [(); 2].iter().for_each(|()| known.sweep(&present));
+        assert!(known.has(&of(0).path), "no file has come between the sweeps");
+        known.see(&of(4000), false);
+        known.sweep(&present);
+        keep(&mut known, &mut position);
+        assert!(serde_json::to_string(&position).unwrap().len() < 1300 * 64);
+        let (again, _) = KnownFiles::resume(&position, ALONE).unwrap();
+        assert_eq!([0, 300, 2000, 3100].map(|number| again.has(&of(number).path)), [false, true, false, true]);
     }
 
     #[test]

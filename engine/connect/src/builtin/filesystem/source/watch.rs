@@ -17,6 +17,9 @@ use crate::connect::{CoreInit, Position};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::SplitId;
 
+/// How often a scan also looks for removed files.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+
 /// A core's state for discovering new files.
 pub(super) struct Watch {
     /// How often the folder is scanned.
@@ -26,6 +29,7 @@ pub(super) struct Watch {
     next_id: usize,
     init: CoreInit,
     listed_at: Option<Instant>,
+    swept_at: Instant,
     /// Whether it knows the folder only from a checkpoint.
     is_outdated: bool,
     /// Set if the job has several workers.
@@ -55,7 +59,17 @@ impl Watch {
         if let Some(verifier) = verifier.as_ref().filter(|_| known.is_ordered()) {
             verifier.expect_first_core();
         }
-        Self { interval, known, next_id, init, listed_at: None, is_outdated: false, verifier, follower: None }
+        Self {
+            interval,
+            known,
+            next_id,
+            init,
+            listed_at: None,
+            swept_at: Instant::now(),
+            is_outdated: false,
+            verifier,
+            follower: None,
+        }
     }
 
     /// Follows the watermark of other cores while it has no files.
@@ -105,7 +119,11 @@ impl Watch {
         }
         let began = Instant::now();
         (self.listed_at, self.is_outdated) = (Some(began), false);
-        let mut files = shared.pattern.list_unless(&mut |path| self.known.has(path))?;
+        let mut present = (self.swept_at.elapsed() >= SWEEP_INTERVAL).then(HashSet::new);
+        let mut files = shared.pattern.list_unless(&mut |path| {
+            present.iter_mut().for_each(|present| _ = present.insert(name_of(path)));
+            self.known.has(path)
+        })?;
         shared.sort(&mut files);
         let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;
         let (mut own, mut freed) = (Vec::new(), HashSet::new());
@@ -127,6 +145,10 @@ impl Watch {
         let splits = splits.collect::<Result<Vec<_>>>()?;
         // A file that takes the name of a renamed one, as in log rotation, is a new file.
         self.known.forget(&freed);
+        if let Some(present) = present {
+            self.known.sweep(&present);
+            self.swept_at = began;
+        }
         self.known.end_scan();
         if let Some(follower) = &mut self.follower {
             follower.scanned(began, is_reading || !splits.is_empty());
