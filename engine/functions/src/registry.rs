@@ -54,6 +54,7 @@ fn own() -> impl Iterator<Item = &'static Function> {
         collection::bitmap::FUNCTIONS,
         collection::flink::FUNCTIONS,
         collection::map::FUNCTIONS,
+        collection::whole::FUNCTIONS,
         json::clauses::FUNCTIONS,
         json::text::FUNCTIONS,
         datetime::convert_tz::FUNCTIONS,

@@ -14,7 +14,7 @@ use datafusion::common::DataFusionError;
 use datafusion::physical_expr::split_conjunction;
 use datafusion::physical_plan::PhysicalExpr;
 
-use super::failures::Failures;
+use super::failures::{Failures, Withheld};
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowAccounts, Watermark};
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::connect::Rejected;
@@ -22,6 +22,7 @@ use crate::error::library_messages::{about_a_value_of_a_row, in_sql_types, witho
 use crate::error::record::{value, with_values, without_values};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::row_json;
+use crate::state::{Redistribution, StatePart};
 
 /// The hidden column that holds epoch time, after a chain's input columns when [`FusedChain::uses_time`].
 pub const EPOCH_TIME_COLUMN: &str = "__epoch_time";
@@ -474,7 +475,8 @@ fn is_hidden(name: &str) -> bool {
 #[derive(Debug)]
 pub struct ChainOperator {
     chain: FusedChain,
-    failures: Option<Failures>,
+    failures: Failures,
+    is_behind_join: bool,
     hint: Option<String>,
 }
 
@@ -482,13 +484,26 @@ impl ChainOperator {
     /// A node that applies `chain`.
     #[must_use]
     pub fn new(chain: FusedChain) -> Self {
-        Self { chain, failures: None, hint: None }
+        Self { chain, failures: Failures::default(), is_behind_join: false, hint: None }
     }
 
     /// Like `new`, downstream of a join: a failing row is rejected only if its epoch doesn't retract it.
     #[must_use]
     pub fn behind_join(chain: FusedChain) -> Self {
-        Self { chain, failures: Some(Failures::default()), hint: None }
+        Self { is_behind_join: true, ..Self::new(chain) }
+    }
+
+    /// If set, a failing row ends the job only if it hasn't been retracted when the input ends.
+    #[must_use]
+    pub fn withholding_failures(mut self, withholds: bool) -> Self {
+        self.failures.withheld = withholds.then(Withheld::default);
+        self
+    }
+
+    /// Tells this chain's saved numbers from those of one that an edit has replaced.
+    fn fingerprint(&self) -> u64 {
+        let exprs = self.chain.steps.iter().flat_map(Step::expressions);
+        crate::key::hash(exprs.map(ToString::to_string).collect::<String>().as_bytes())
     }
 
     /// Puts `hint` before the hint of an error that ends the job.
@@ -507,9 +522,10 @@ impl ChainOperator {
 impl Operator for ChainOperator {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let mut chain_cx = ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows };
-        let parts = self.chain.apply_or(batch, &mut chain_cx, &mut |row, bad, accounts| match &mut self.failures {
-            Some(failures) => failures.hold(&row.rows, row.weights.get(0), bad, accounts),
-            None => accounts.reject(bad),
+        let holds = self.is_behind_join || self.failures.withholding(chain_cx.rows).is_some();
+        let parts = self.chain.apply_or(batch, &mut chain_cx, &mut |row, bad, accounts| match holds {
+            true => self.failures.hold(&row.rows, row.weights.get(0), bad, accounts),
+            false => accounts.reject(bad),
         });
         for part in parts.map_err(|error| self.explained(error))? {
             out.emit(PORT_MAIN, part);
@@ -517,9 +533,32 @@ impl Operator for ChainOperator {
         Ok(())
     }
 
-    fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
-        let progress = self.failures.as_mut().map_or(Ok(Progress::Done), |failures| failures.settle(cx.rows));
-        progress.map_err(|error| self.explained(error))
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
+        self.failures.settle(mark, cx.rows).map_err(|error| self.explained(error))
+    }
+
+    fn save(&self) -> Vec<u64> {
+        match &self.failures.withheld {
+            Some(Withheld { count: count @ 1.., code: Some(code), .. }) => {
+                vec![self.fingerprint(), count.cast_unsigned(), *code as u64]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn restore(&mut self, saved: &[u64]) -> Result<()> {
+        let own = self.fingerprint();
+        if let (Some(withheld), [fingerprint, count, code]) = (&mut self.failures.withheld, saved)
+            && *fingerprint == own
+        {
+            (withheld.count, withheld.code) = (count.cast_signed(), Code::ALL.iter().copied().find(|of| *of as u64 == *code));
+        }
+        Ok(())
+    }
+
+    /// The count of withheld rows is dropped, as it is unknown which cores will see their retractions.
+    fn redistribute(&mut self, _from: StatePart<'_>, _to: &mut Redistribution<'_>) -> Result<()> {
+        Ok(())
     }
 }
 

@@ -2,23 +2,71 @@
 //!
 //! Inside an epoch a join may pair a new row with an old one of the other side, and retract the pair when that side's update
 //! arrives. No result ever has such a pair, so its failure doesn't count.
+//!
+//! A row of a changing result may also be replaced in a later epoch, as when a sum is 0 for a while. Where a failure would end
+//! the job, such a row is withheld and counted instead, and ends the job only if it is still there when the input ends.
 
 use std::collections::BTreeMap;
 
 use arrow::array::RecordBatch;
 
-use super::{Progress, RowAccounts, SLICE_ROWS};
+use super::{EpochMark, Progress, RowAccounts, RowPolicy, SLICE_ROWS, Watermark};
 use crate::connect::Rejected;
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::state::{RowFormat, Rows};
 
 /// Maximum bytes held per node and core. Further rows go to the row policy at once.
 const HELD_BYTES_MAX: usize = 16 << 20;
 
-/// Empty between epochs, so no checkpoint has it.
+/// How many withheld rows are kept for the error at the end. The others are only counted.
+const EXAMPLES_MAX: usize = 64;
+
+/// The rows that are withheld beyond their epoch.
+#[derive(Debug, Default)]
+pub(crate) struct Withheld {
+    /// Their net weight.
+    pub count: i64,
+    /// Of the last one.
+    pub code: Option<Code>,
+    examples: BTreeMap<Vec<u8>, Rejected>,
+}
+
+impl Withheld {
+    fn add(&mut self, row: Vec<u8>, weight: i64, bad: Rejected, accounts: &mut RowAccounts) {
+        self.count = self.count.saturating_add(weight);
+        if weight < 0 {
+            self.examples.remove(&row);
+            return;
+        }
+        self.code = Some(bad.code);
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.insert(row, bad.clone());
+        }
+        accounts.count(bad);
+    }
+
+    fn end(&mut self, accounts: &mut RowAccounts) -> Result<()> {
+        let Some(code) = self.code.filter(|_| self.count > 0) else { return Ok(()) };
+        let unknown = || {
+            let (message, origin) = (code.title().to_lowercase(), accounts.node.clone());
+            Rejected {
+                code,
+                message: format!("{message} in a row of the final result"),
+                origin,
+                position: None,
+                raw: String::new(),
+            }
+        };
+        let bad = self.examples.pop_first().map_or_else(unknown, |(_, bad)| bad);
+        accounts.reject(bad)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    /// Row → its net weight, and its error.
+    /// Set if the rows are those of a changing result.
+    pub withheld: Option<Withheld>,
+    /// Row → its net weight, and its error. Empty between epochs.
     held: BTreeMap<Vec<u8>, (i64, Rejected)>,
     bytes: usize,
 }
@@ -39,15 +87,29 @@ impl Failures {
             return Ok(());
         }
         if before == 0 && self.bytes + size(&bad) > HELD_BYTES_MAX {
-            return accounts.reject(bad);
+            let Some(withheld) = self.withholding(accounts) else { return accounts.reject(bad) };
+            withheld.add(key.to_vec(), weight, bad, accounts);
+            return Ok(());
         }
         self.bytes += size(&bad);
         self.held.insert(key.to_vec(), (weight, bad));
         Ok(())
     }
 
+    pub(crate) fn withholding(&mut self, accounts: &RowAccounts) -> Option<&mut Withheld> {
+        self.withheld.as_mut().filter(|_| accounts.policy == RowPolicy::Fail)
+    }
+
     /// At the end of an epoch: about a slice of the rows that weren't retracted goes to the row policy.
-    pub(crate) fn settle(&mut self, accounts: &mut RowAccounts) -> Result<Progress> {
+    pub(crate) fn settle(&mut self, mark: &EpochMark, accounts: &mut RowAccounts) -> Result<Progress> {
+        if let Some(withheld) = self.withheld.as_mut().filter(|_| accounts.policy == RowPolicy::Fail) {
+            self.bytes = 0;
+            std::mem::take(&mut self.held).into_iter().for_each(|(row, (weight, bad))| withheld.add(row, weight, bad, accounts));
+            // After a rescale, a row may be retracted that was withheld elsewhere.
+            withheld.count = withheld.count.max(0);
+            let is_end = mark.last && mark.watermark == Watermark::MAX;
+            return if is_end { withheld.end(accounts) } else { Ok(()) }.map(|()| Progress::Done);
+        }
         for _ in 0..SLICE_ROWS {
             let Some(mut first) = self.held.first_entry() else {
                 self.bytes = 0;

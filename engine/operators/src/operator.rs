@@ -339,6 +339,12 @@ impl RowAccounts {
                 self.dead_letters.push(Rejected { message: with_values(&bad.message), ..bad.clone() });
             }
         }
+        self.count(bad);
+        Ok(())
+    }
+
+    /// Counts a bad row, whatever the policy.
+    pub(crate) fn count(&mut self, bad: Rejected) {
         match self.rejected.iter_mut().find(|(code, _)| *code == bad.code) {
             Some((_, n)) => *n += 1,
             None => self.rejected.push((bad.code, 1)),
@@ -347,7 +353,6 @@ impl RowAccounts {
             Some(last) => *last = LastRejected::new(bad),
             None => self.last_rejected.push(LastRejected::new(bad)),
         }
-        Ok(())
     }
 }
 

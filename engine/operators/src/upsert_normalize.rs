@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_storage::{RecordRef, TableId};
 
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
-use crate::batch::{DeltaBatch, Weights};
+use crate::batch::{DeltaBatch, REFRESH_WEIGHT, Weights};
 use crate::changelog::Unchanged;
 use crate::error::{Diagnostic, Result};
 use crate::ids::NodeId;
@@ -96,6 +96,9 @@ impl Operator for UpsertNormalize {
         for (at, row) in self.rows.iter().enumerate() {
             let (hash, key) = (self.keys.hashes[at], self.keys.key(at));
             let (old, mut new) = (table.get(hash, key), (batch.weights.get(at) > 0).then_some(row));
+            if old.is_none() && batch.weights.get(at) == REFRESH_WEIGHT {
+                continue;
+            }
             let update = marks.filter(|(_, bitmaps)| new.is_some() && bitmaps.is_valid(at));
             if let (None, Some(consistency)) = (old, self.unknown_deletes)
                 && (new.is_none() || update.is_some())

@@ -27,11 +27,12 @@ use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role};
 use crate::state::TableIds;
 use crate::stream::op::{AsOfOp, DeletedKeysOp, GroupOp, LookupOp, StreamOp, values_source};
 use crate::stream::plan::{Edge, StreamNode, StreamPlan};
+use crate::stream::properties::ChangeKind;
 
 /// The graph of a plan. Fails if an operator rejects its parameters, such as a key of an unsupported type.
 pub(crate) fn lower(plan: &StreamPlan) -> Result<Graph> {
     let spec = |(id, node): (NodeId, &StreamNode)| {
-        let role = role(id, node).and_then(|role| wrapped(role, id, node)).map_err(|error| {
+        let role = role(id, node, withholds_failures(plan, node)).and_then(|role| wrapped(role, id, node)).map_err(|error| {
             let span = error.span.or(node.text.statement);
             error.at(span)
         })?;
@@ -41,7 +42,20 @@ pub(crate) fn lower(plan: &StreamPlan) -> Result<Graph> {
     Ok(Graph { nodes: plan.iter().map(spec).collect::<Result<_>>()? })
 }
 
-fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
+/// Whether a node reads rows that the job has computed and may replace. A bad row of a source's own changes stays an error.
+fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
+    let changes = |node: &StreamNode| node.changes != ChangeKind::Append;
+    let passes_rows = |node: &StreamNode| {
+        use StreamOp as O;
+        let is_plain = matches!(node.op, O::Source(_) | O::Chain { .. } | O::Union | O::Unnest(_) | O::Untimed | O::NetChanges);
+        is_plain
+            || matches!(node.op, O::UpsertNormalize { .. } | O::KnownRows { .. } | O::RestoreMetadata { .. } | O::RowTimes { .. })
+    };
+    matches!(node.op, StreamOp::Chain { .. } | StreamOp::Join(_) | StreamOp::CrossJoin(_))
+        && node.inputs.iter().any(|input| !plan.upstream(input.from, changes).all(passes_rows))
+}
+
+fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
     let (schema, window_start) = (node.schema.clone(), node.window_start);
     let table = move |core| TableIds::of(id, core).next();
     match node.op.clone() {
@@ -53,7 +67,7 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         StreamOp::Chain { chain, is_behind_join } => {
             let hint = node.text.failure_hint.clone();
             let new = if is_behind_join { ChainOperator::behind_join } else { ChainOperator::new };
-            operator(move |_| Ok(new(chain.clone()).with_hint(hint.clone())))
+            operator(move |_| Ok(new(chain.clone()).withholding_failures(withholds).with_hint(hint.clone())))
         }
         StreamOp::Union => Ok(Role::Union),
         StreamOp::Unnest(unnest) => operator(move |_| unnest.operator()),
@@ -100,7 +114,9 @@ fn role(id: NodeId, node: &StreamNode) -> Result<Role> {
         | StreamOp::CrossJoin(plan)
         | StreamOp::WindowJoin(plan)
         | StreamOp::Intersect(plan)
-        | StreamOp::Except(plan) => checked(move |_| Ok(EquiJoin::new(&plan, id)?.with_window_start(window_start))),
+        | StreamOp::Except(plan) => {
+            checked(move |_| Ok(EquiJoin::new(&plan, id)?.withholding_failures(withholds).with_window_start(window_start)))
+        }
         StreamOp::IntervalJoin(plan) => checked(move |_| IntervalJoin::new(&plan, id)),
         StreamOp::AsOfJoin(AsOfOp { plan, filter, retractions })
         | StreamOp::TemporalProbe(AsOfOp { plan, filter, retractions })

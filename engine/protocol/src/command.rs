@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Checkpoint, Ending, Lease, Part};
+use crate::{Checkpoint, Ending, Lease, Part, Pieces};
 
 crate::replicated! {
     /// A command with its sender.
@@ -71,6 +71,8 @@ crate::replicated! {
         Leave,
         /// Gives the worker's seat its next lease, and aborts the run. The leader proposes it, without a ticket.
         Assign(Lease),
+        /// Completes the part that it has just reported, or one of a checkpoint that it has brought to the run.
+        Pieces(Box<Pieces>),
     }
 
     /// What a worker brings to a run.

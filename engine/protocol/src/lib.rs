@@ -11,6 +11,7 @@ mod command;
 mod lease;
 mod log;
 mod network;
+mod pieces;
 mod state;
 
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub use command::{Cause, Command, Join, Proposal, StopReason, Ticket};
 pub use lease::{Lease, Presence};
 pub use log::{LocalLog, Log};
 pub use network::{FRAME_BYTES_MAX, LinkError, Links, Network, Receiver};
+pub use pieces::Pieces;
 pub use state::{Member, Outcome, Phase, State, Step, even_owners};
 
 /// The maximum number of workers of a job.

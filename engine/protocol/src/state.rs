@@ -190,15 +190,31 @@ impl State {
             (Some(known), _) if ticket.follows(known) => Step::Wait,
             (Some(known), _) if known != ticket => Step::Superseded,
             (_, Some(outcome)) => Step::End(outcome),
-            _ if member.has_reported => Step::Wait,
+            _ if member.has_reported || self.stored_parts().any(|part| part.awaited().is_some()) => Step::Wait,
             _ => Step::Work(self.phase),
         }
+    }
+
+    /// The hashes of the [reduced](Part::reduce) parts that the start of this run awaits from `worker`.
+    pub fn awaited_parts(&self, worker: usize) -> impl Iterator<Item = u64> {
+        self.stored_parts().filter_map(Part::awaited).filter(move |of| usize::from(of.sender) == worker).map(|of| of.hash)
+    }
+
+    fn stored_parts(&self) -> impl Iterator<Item = &Part> {
+        self.checkpoint.iter().chain(self.revisions.iter().map(|(_, checkpoint)| checkpoint)).flat_map(|of| &of.parts)
     }
 
     /// The worker that has last reported the latest time.
     #[must_use]
     pub fn latest_clock(&self) -> usize {
         (0..self.members.len()).max_by_key(|at| self.members[*at].time_us).unwrap_or(0)
+    }
+
+    /// How far apart the times are that the workers have last reported, µs.
+    #[must_use]
+    pub fn clock_spread_us(&self) -> i64 {
+        let times = || self.members.iter().map(|member| member.time_us);
+        times().max().zip(times().min()).map_or(0, |(latest, earliest)| latest.saturating_sub(earliest))
     }
 
     /// Applies a proposal. One that is outdated or repeated changes nothing but [`Self::applied`].
@@ -232,6 +248,11 @@ impl State {
             (Phase::Run, Command::Prepared { version: prepared, part, time_us, ending }) if prepared == version + 1 => {
                 (member.part, member.time_us, member.ending) = (part, time_us, ending);
             }
+            (Phase::Run, Command::Pieces(pieces)) if member.part.awaited().is_some() => member.part.fill(&pieces),
+            (Phase::Store, Command::Pieces(pieces)) => {
+                let stored = self.checkpoint.iter_mut().chain(self.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
+                return stored.flat_map(|checkpoint| &mut checkpoint.parts).for_each(|part| part.fill(&pieces));
+            }
             (Phase::Run, Command::Drained(ending)) => member.ending = Some(ending),
             (Phase::Store | Phase::Publish | Phase::Restore | Phase::Run, Command::Stop(reason)) => {
                 // An order outranks a shutdown: nobody should wait for the next run.
@@ -248,7 +269,7 @@ impl State {
             }
             _ => return,
         }
-        self.members[at].has_reported = true;
+        self.members[at].has_reported = self.members[at].part.awaited().is_none();
         if self.awaited().next().is_none() {
             self.advance();
         }
@@ -298,6 +319,10 @@ impl State {
         for member in &mut self.members {
             *member = Member { ticket: member.ticket, outcome: Some(outcome.clone()), ..Member::default() };
         }
+        // What was not yet complete comes again with the next joins.
+        let is_whole = |checkpoint: &Checkpoint| checkpoint.parts.iter().all(|part| part.awaited().is_none());
+        self.checkpoint.take_if(|checkpoint| !is_whole(checkpoint));
+        self.revisions.retain(|(_, checkpoint)| is_whole(checkpoint));
         (self.phase, self.started_us, self.stop, self.last_outcome) = (Phase::Join, None, None, Some(outcome));
     }
 

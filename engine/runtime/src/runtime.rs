@@ -28,7 +28,7 @@ pub use crate::job::progress::{
 };
 #[doc(hidden)]
 pub use crate::job::pulse::Pulse;
-pub use crate::job::tuning::Tuning;
+pub use crate::job::tuning::{ClockUse, Tuning};
 #[allow(deprecated, reason = "released names")]
 pub use crate::legacy::*;
 #[doc(inline)]

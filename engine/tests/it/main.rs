@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod changelogs;
+mod clocks;
 mod data;
 mod edits;
 mod embed;
@@ -22,5 +23,6 @@ mod slt;
 mod state;
 mod time_joins;
 mod user_functions;
+mod withheld_rows;
 mod worker_connectors;
 mod workers;

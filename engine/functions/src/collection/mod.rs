@@ -6,3 +6,4 @@ pub(crate) mod element;
 pub(crate) mod flink;
 pub(crate) mod gather;
 pub(crate) mod map;
+pub(crate) mod whole;

@@ -11,7 +11,7 @@ use super::matcher::Matcher;
 use super::substrings::Substrings;
 use crate::call::{Call, Function, INTERNAL, Integer, Text, error_with_hint, is_integer, is_text};
 use crate::error::Code;
-use crate::rows::{INTEGER, TEXT, takes};
+use crate::rows::{INTEGER, TEXT, takes, text_array};
 
 /// The function that implements `text SIMILAR TO pattern`.
 pub const SIMILAR_TO: &str = "similar_to";
@@ -72,6 +72,16 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         volatility: Volatility::Immutable,
         types: |types| takes(types, &[TEXT, TEXT], 0, INTEGER),
         eval: count_matches,
+    },
+    Function {
+        name: "regexp_match_groups",
+        aliases: &[],
+        family: INTERNAL,
+        signature: "regexp_match_groups(text, expression [, flags])",
+        doc: "regexp_match with NULL for a group that takes no part in the match, which DataFusion's leaves out.",
+        volatility: Volatility::Immutable,
+        types: |types| takes(types, &[TEXT, TEXT, TEXT], 1, text_array()),
+        eval: match_groups,
     },
     Function {
         name: "regexp_match_position",
@@ -256,6 +266,19 @@ fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
             count += 1;
         }
         Ok(Some(count))
+    })
+}
+
+fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
+    let mut previous = None;
+    call.map_to_texts(&mut |row, push| {
+        let (text, (pattern, _)) = (row.text(0), with_flags(row.text(1), row.text_or(2, ""))?);
+        let matcher = Matcher::reuse(&mut previous, &pattern)?;
+        if matcher.next(text, &mut 0)?.is_none() {
+            return Ok(false);
+        }
+        let groups = usize::from(matcher.groups() > 1)..matcher.groups();
+        groups.into_iter().try_for_each(|group| push(matcher.group(group).map(|range| &text[range]))).map(|()| true)
     })
 }
 

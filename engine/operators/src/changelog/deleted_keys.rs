@@ -69,7 +69,9 @@ impl Operator for DeletedKeys {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         for (at, hash) in self.keys.hashes.iter().enumerate() {
             let key = self.keys.key(at);
-            if self.keys.hashes.get(at + 1) == Some(hash) && self.keys.key(at + 1) == key {
+            let is_refresh = |at: usize| batch.weights.get(at) == crate::batch::REFRESH_WEIGHT;
+            if is_refresh(at) || self.keys.hashes.get(at + 1) == Some(hash) && self.keys.key(at + 1) == key && !is_refresh(at + 1)
+            {
                 continue;
             }
             if self.includes_upserts || batch.weights.get(at) < 0 {

@@ -55,6 +55,13 @@ pub struct EquiJoin {
 }
 
 impl EquiJoin {
+    /// If set, a pair for which the condition fails ends the job only if it hasn't been retracted when the input ends.
+    #[must_use]
+    pub fn withholding_failures(mut self, withholds: bool) -> Self {
+        self.probe.failures.withheld = withholds.then(Default::default);
+        self
+    }
+
     /// The operator of one core. Refuses columns that can't be compared or stored.
     pub fn new(plan: &JoinPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
@@ -323,7 +330,7 @@ impl Operator for EquiJoin {
         if self.stage != Stage::Idle {
             return Ok(if self.advance(cx, out)? == Progress::Waiting { Progress::Waiting } else { Progress::More });
         }
-        if self.probe.failures.settle(cx.rows)? == Progress::More {
+        if self.probe.failures.settle(mark, cx.rows)? == Progress::More {
             return Ok(Progress::More);
         }
         match &mut self.windows {

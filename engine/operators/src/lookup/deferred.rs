@@ -163,7 +163,7 @@ impl DeferredLookup {
             }
             if connection.unanswered_checks > CHECKS_PER_TIMEOUT {
                 let error = Diagnostic::new(Code::SourceUnavailable, format!("no response within {:?}", self.deferral.timeout));
-                return Err(plan.of_table(error.hint("check the database, or raise 'timeout' in the LOOKUP hint")));
+                return Err(plan.of_table(error.hint("check the database, or raise 'timeout' in the LOOKUP hint").of_outage()));
             }
         }
         while let Some(free) = self.connections.iter_mut().min_by_key(|connection| connection.asked.len())

@@ -27,7 +27,7 @@ use super::text_literals;
 use crate::expr::column_at;
 use crate::expr::kept_names::keep_names;
 use crate::expr::number_types::{By, Side, arithmetic, averaged, compared, cut, float_of};
-use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
+use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, json_text, number_cast};
 use crate::settings::edition::Edition;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
@@ -355,6 +355,10 @@ impl Types<'_> {
             Expr::Cast(cast) if self.is_json_to_text(&cast) => {
                 binary_expr(Expr::Cast(cast), Operator::StringConcat, lit(ScalarValue::Utf8View(Some(String::new()))))
             }
+            // Arrow's cast of a union is NULL for all values but strings.
+            Expr::Cast(Cast { expr, field }) if self.is_json_part_to_text(&expr, &field) => {
+                Expr::Cast(Cast { expr: Box::new(json_text(*expr)), field })
+            }
             Expr::AggregateFunction(mut call) if call.func.name() == "avg" => {
                 self.narrow_for_average(&mut call.params.args)?;
                 Expr::AggregateFunction(call)
@@ -404,6 +408,12 @@ impl Types<'_> {
         *cast.field.data_type() == DataType::Utf8View
             && !is_declared_json(&cast.field)
             && cast.expr.to_field(self.schema).is_ok_and(|(_, field)| is_declared_json(&field))
+            && self.rules.uses(PlanRule::JsonValues)
+    }
+
+    fn is_json_part_to_text(&self, value: &Expr, to: &Field) -> bool {
+        to.data_type().is_string()
+            && matches!(value.get_type(self.schema), Ok(DataType::Union(..)))
             && self.rules.uses(PlanRule::JsonValues)
     }
 

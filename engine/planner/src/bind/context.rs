@@ -143,6 +143,7 @@ impl Session {
         super::text_literals::decode_bytea(syntax, &rules)?;
         let is_flink = self.semantics == Semantics::Flink;
         dot_all::apply(syntax, is_flink, &|| rules.uses(PlanRule::DotMatchesNewline)).map_err(external)?;
+        crate::normalize::json_paths::apply(syntax, &|| rules.uses(PlanRule::JsonValues)).map_err(external)?;
         if is_flink {
             flink::results::apply(syntax, &|| rules.uses(PlanRule::FlinkResults)).map_err(external)?;
         }

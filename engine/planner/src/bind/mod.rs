@@ -22,6 +22,7 @@ pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod table_check;
 pub(crate) mod text_literals;
+mod text_to_array;
 pub(crate) mod time;
 pub(crate) mod unnest;
 pub(crate) mod user_functions;

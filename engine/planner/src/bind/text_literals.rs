@@ -62,8 +62,11 @@ pub(super) fn array(text: &Expr, to: &FieldRef, is_try: bool) -> Result<Expr> {
         (_, Some(text)) => literals::array(text)
             .and_then(|all| element(Element::Array(all), to, is_try).ok_or_else(|| literals::invalid_array(text)))
             .or_else(|error| if is_try { Ok(null()) } else { Err(external(error)) }),
+        _ if matches!(to.data_type(), DataType::List(item) if !item.data_type().is_nested()) => {
+            Ok(cast(super::text_to_array::elements(text.clone(), is_try), to, is_try))
+        }
         _ => Err(external(
-            Diagnostic::new(Code::TypeMismatch, "text can be cast to an array only if it is a literal")
+            Diagnostic::new(Code::TypeMismatch, "text can be cast to an array of arrays or rows only if it is a literal")
                 .hint("split it with string_to_array(text, ','), or write ARRAY[text] for an array of one element"),
         )),
     }

@@ -109,7 +109,9 @@ fn quotient(one: Digits, other: Digits) -> DataType {
 pub(crate) fn averaged(kind: &DataType) -> Option<DataType> {
     let DataType::Decimal128(precision, scale) = *kind else { return None };
     let before_max = i16::from(DIGITS_MAX) - QUOTIENT_SCALE_CUT_MIN;
-    (i16::from(precision) - i16::from(scale) > before_max).then(|| decimal(before_max, scale.into()))
+    let room = i16::from(DIGITS_MAX) - i16::from(precision);
+    // Narrowing refuses the largest values, which a few more digits aren't worth.
+    (i16::from(precision) - i16::from(scale) > before_max && room < QUOTIENT_SCALE_MIN).then(|| decimal(before_max, scale.into()))
 }
 
 fn product(one: Digits, other: Digits) -> (DataType, By) {

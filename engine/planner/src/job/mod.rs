@@ -161,6 +161,12 @@ impl JobPlan {
         &self.withheld
     }
 
+    /// The connector of a table or sink.
+    #[must_use]
+    pub fn connector_of(&self, table: &str) -> Option<&str> {
+        self.table_options.get(table)?.get("connector").map(String::as_str)
+    }
+
     /// Notes on what the job's SQL meant in earlier plan versions, unless it sets `plan.version`.
     #[must_use]
     pub fn changed_meanings(&self) -> Vec<Diagnostic> {

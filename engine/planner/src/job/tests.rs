@@ -169,7 +169,7 @@ fn the_trace_has_each_pass_once_and_survives_an_error() {
         .filter_map(|line| line.strip_prefix("== ")?.split([' ', ':']).next())
         .filter(|name| *name != "apply_rules")
         .collect();
-    let expected = "normalize split_group_keys apply_semantics expand_aggregates expand_synonyms find_user_functions check_calls series_as_rows name_fields expand_stars resolve_letter_case \
+    let expected = "normalize split_group_keys name_expressions apply_semantics expand_aggregates expand_synonyms find_user_functions check_calls series_as_rows name_fields expand_stars resolve_letter_case \
                     bind nullable_subqueries split_deep_expressions resolve_types expand_views \
                     guard_filtered_arguments fix_aggregate_results lift_time_joins order_first_and_last filter_before_partial_keys subqueries_to_joins \
                     distinct_on_to_rank select_after_limit hide_not_null guard_join_keys unpin_conditions restore_not_null stream";

@@ -1,6 +1,8 @@
-//! In PostgreSQL's regular expressions a dot also matches a line end. Those that only Flink or DuckDB has stay as they are.
+//! In PostgreSQL's regular expressions a dot also matches a line end, `[[:<:]]` begins a word, and a group may be NULL. Those that only Flink or DuckDB has stay as they are.
 
-use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Value, VisitMut};
+use sqlparser::ast::{
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectNamePart, Value, VisitMut,
+};
 
 use super::synonyms::{filled, replace, text_of};
 use crate::error::Result;
@@ -22,6 +24,16 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                     ("regexp_instr", _) => 4,
                     _ => return Ok(None),
                 };
+                let may_skip_group = |pattern: &mut Expr| {
+                    text_of(pattern)
+                        .is_none_or(|text| text.contains('(') && [")?", ")*", "){0", "|"].iter().any(|part| text.contains(part)))
+                };
+                if names::last(name).eq_ignore_ascii_case("regexp_match")
+                    && list.args.get_mut(1).and_then(positional).is_some_and(may_skip_group)
+                    && applies()
+                {
+                    name.0 = vec![ObjectNamePart::Identifier(Ident::new("regexp_match_groups"))];
+                }
                 let flags = list.args.get_mut(flags_at).and_then(positional).cloned();
                 if let Some(pattern) = list.args.get_mut(1).and_then(positional) {
                     add_flag(pattern, flags, applies)?;
@@ -39,6 +51,11 @@ fn positional(argument: &mut FunctionArg) -> Option<&mut Expr> {
 
 /// The `flags` m and n make a pattern sensitive to line ends.
 fn add_flag(pattern: &mut Expr, flags: Option<Expr>, applies: &dyn Fn() -> bool) -> Result<()> {
+    if let Some(text) = text_of(pattern).filter(|text| (text.contains("[[:<:]]") || text.contains("[[:>:]]")) && applies())
+        && let Expr::Value(literal) = pattern
+    {
+        literal.value = Value::SingleQuotedString(text.replace("[[:<:]]", r"\b{start}").replace("[[:>:]]", r"\b{end}"));
+    }
     let (text, known_flags) = (text_of(pattern), flags.as_ref().map_or(Some(String::new()), text_of));
     let is_by_line = known_flags.as_ref().is_some_and(|flags| flags.contains(['m', 'n']));
     if is_by_line || text.as_deref().is_some_and(|text| !has_dot(text)) || !applies() {

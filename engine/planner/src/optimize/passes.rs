@@ -27,7 +27,7 @@ use crate::bind::{self, choice, field_names, letter_case, series, star_names, te
 use crate::diagnostics::external;
 use crate::diagnostics::trace::Trace;
 use crate::expr::marks::Mark;
-use crate::normalize::{aggregate_forms, any_element, dot_all, grouping, synonyms};
+use crate::normalize::{aggregate_forms, any_element, dot_all, expression_names, grouping, json_paths, synonyms};
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 use crate::time::Zone;
@@ -65,9 +65,11 @@ const PASSES: &[Step] = {
     use Step::{Pass, Syntax};
     &[
         Syntax { name: "split_group_keys", phase: Functions, scope: All, run: split_group_keys },
+        Syntax { name: "name_expressions", phase: Functions, scope: Jobs, run: name_expressions },
         Syntax { name: "apply_semantics", phase: Functions, scope: Jobs, run: apply_semantics },
         Syntax { name: "decode_bytea", phase: Functions, scope: Batch, run: |query, cx| text_literals::decode_bytea(query, &cx.rules()) },
         Syntax { name: "match_line_ends", phase: Functions, scope: Batch, run: match_line_ends },
+        Syntax { name: "split_json_paths", phase: Functions, scope: Batch, run: split_json_paths },
         Syntax { name: "expand_any", phase: Functions, scope: Batch, run: |query, _| any_element::expand(query, &|| true).map_err(external) },
         Syntax { name: "expand_aggregates", phase: Functions, scope: All, run: |query, _| aggregate_forms::expand(query).map_err(external) },
         Syntax { name: "expand_synonyms", phase: Functions, scope: All, run: expand_synonyms },
@@ -205,6 +207,15 @@ impl Context<'_> {
 fn split_group_keys(query: &mut Query, cx: &Context<'_>) -> Result<()> {
     grouping::split_keys(query, &|| cx.rules().uses(PlanRule::KeysInParentheses));
     Ok(())
+}
+
+fn name_expressions(query: &mut Query, _cx: &Context<'_>) -> Result<()> {
+    expression_names::apply(query);
+    Ok(())
+}
+
+fn split_json_paths(query: &mut Query, cx: &Context<'_>) -> Result<()> {
+    json_paths::apply(query, &|| cx.rules().uses(PlanRule::JsonValues)).map_err(external)
 }
 
 fn match_line_ends(query: &mut Query, cx: &Context<'_>) -> Result<()> {

@@ -65,6 +65,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         doc: "How long an idle core polls for work before it sleeps: 0 by default, 50 us in latency mode, at most 10 s. A core that spins for a whole tick never sleeps.",
     },
     OptionSpec {
+        key: tuning::RESET_TIME,
+        kind: OptionType::Integer,
+        default: None,
+        required: false,
+        doc: "Lets a job follow the machine's clock again after a wrong clock has put its time ahead. TR-4015 gives the value, which accepts only that time.",
+    },
+    OptionSpec {
         key: "engine.tick",
         kind: OptionType::Duration,
         default: None,
@@ -436,6 +443,7 @@ impl Settings {
             tuning::PIN if ["auto", "always"].contains(&value.to_ascii_lowercase().as_str()) => {}
             tuning::PIN => return Err(wrong("auto or always")),
             tuning::SPIN => _ = tuning::parse_spin(value).ok_or_else(|| wrong("a duration from 0 to 10 s, such as '50 us'"))?,
+            tuning::RESET_TIME => _ = value.trim().parse::<i64>().map_err(|_| wrong("the number that TR-4015 gives"))?,
             "engine.tick" => {
                 let tick = parse_duration(value).ok_or_else(|| wrong("a duration such as '100 ms'"))?;
                 if tick < Duration::from_millis(1) || tick > Duration::from_secs(10) {
@@ -572,6 +580,7 @@ mod tests {
             "latency",
             "always",
             "50 us",
+            "1",
             "20 ms",
             "64 MiB",
             "two",

@@ -8,6 +8,7 @@ use crate::runtime::Tuning;
 
 pub(crate) const PIN: &str = "engine.pin";
 pub(crate) const SPIN: &str = "engine.spin";
+pub(crate) const RESET_TIME: &str = "checkpoint.reset-time";
 /// As long as the longest tick, so a core with this value never sleeps.
 const SPIN_MAX: Duration = Duration::from_secs(10);
 
@@ -24,6 +25,7 @@ pub(crate) fn set(tuning: &mut Tuning, key: &str, value: &str) {
         "engine.mode" => tuning.prefers_latency = value.eq_ignore_ascii_case("latency"),
         PIN => tuning.always_pins = value.eq_ignore_ascii_case("always"),
         SPIN => tuning.spin = parse_spin(value),
+        RESET_TIME => tuning.reset_time_s = value.trim().parse().ok(),
         _ => {}
     }
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod builder;
+pub(crate) mod clock_use;
 pub(crate) mod emission;
 pub(crate) mod expiry;
 pub(crate) mod implied_bounds;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tiderace_protocol::{Command, Join, Phase, State, Step};
+use tiderace_protocol::{Command, Join, Phase, Pieces, State, Step};
 
 use crate::checkpoint::{Coordinator, Directory};
 use crate::cluster::{Peers, Placement, Seat};
@@ -33,7 +33,7 @@ use crate::job::control::{Control, at_node, panicked_over_rows};
 use crate::job::gate::Gate;
 use crate::job::options::JobOptions;
 use crate::job::profile::Profile;
-use crate::job::tuning::Tuning;
+use crate::job::tuning::{ClockUse, Tuning};
 use crate::operators::RowPolicy;
 use crate::time::TickSchedule;
 
@@ -43,6 +43,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
 /// How far the clock of another worker may be ahead, µs.
 const CLOCK_SKEW_US_MAX: i64 = 300_000_000;
+
+/// How long the worker with that clock waits for the others to refuse the run.
+const SKEW_WAIT: Duration = Duration::from_secs(2);
+/// How far a checkpoint may be ahead of the clock in a job whose rows depend on it, µs.
+const CHECKPOINT_AHEAD_US_MAX: i64 = 3_600_000_000;
+/// A worker's part of a checkpoint goes into one log entry if its pieces have at most this many bytes. A join has many parts.
+const REPORTED_PART_BYTES_MAX: usize = 4 << 20;
+const JOINED_PART_BYTES_MAX: usize = 16 << 10;
 
 /// What a driver works with.
 pub(crate) struct Setup {
@@ -72,6 +80,8 @@ pub(crate) struct Driver {
     /// Set when the run begins.
     run: Option<(u64, JobRun)>,
     schedule: Option<TickSchedule>,
+    /// The pieces that the join has left out, until the run asks for them or begins.
+    withheld: Vec<Pieces>,
     /// The job counts as open once its first checkpoint is stored.
     awaits_first_checkpoint: bool,
     /// For a caller that waits until sources and sinks have begun; dropped then.
@@ -92,6 +102,7 @@ impl Driver {
             clock,
             run: None,
             schedule: None,
+            withheld: Vec::new(),
             awaits_first_checkpoint: false,
             begun,
         }
@@ -154,12 +165,21 @@ impl Driver {
                 seat.propose(Command::Leave);
                 break;
             }
+            let mut pieces = Vec::new();
+            if !self.withheld.is_empty() && seat.is_in_run(&state) && state.phase != Phase::Join {
+                let awaited: Vec<u64> = state.awaited_parts(seat.worker).collect();
+                pieces = std::mem::take(&mut self.withheld).into_iter().filter(|of| awaited.contains(&of.hash)).collect();
+            }
             if let Step::Work(phase) = seat.step(&state)
                 && reported.replace((phase, state.version())) != Some((phase, state.version()))
-                && let Some(report) = self.work(phase, &state)?
+                && let Some(mut report) = self.work(phase, &state)?
             {
+                if let Command::Prepared { part, .. } = &mut report {
+                    pieces = part.reduce(seat.worker as u16, REPORTED_PART_BYTES_MAX);
+                }
                 seat.propose(report);
             }
+            pieces.into_iter().for_each(|pieces| seat.propose(Command::Pieces(Box::new(pieces))));
         }
         Ok(())
     }
@@ -174,6 +194,9 @@ impl Driver {
         };
         if let (Some(directory), Some(checkpoints)) = (&self.directory, &options.checkpoints) {
             directory.describe(&mut join)?;
+            let stored = join.checkpoint.iter_mut().chain(join.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
+            let parts = stored.flat_map(|checkpoint| &mut checkpoint.parts);
+            self.withheld = parts.flat_map(|part| part.reduce(seat.worker as u16, JOINED_PART_BYTES_MAX)).collect();
             join.reopens_finished = checkpoints.reopens_finished;
         } else {
             join.expects_checkpoint = false;
@@ -206,6 +229,15 @@ impl Driver {
         }
         let ahead_us = started_us.saturating_sub(self.clock.now_us());
         if ahead_us <= CLOCK_SKEW_US_MAX {
+            // The other worker may only have been early. If not, no row may be written with this time.
+            if state.latest_clock() == self.setup.seat.worker && state.clock_spread_us() > CLOCK_SKEW_US_MAX {
+                tracing::warn!(
+                    "the clock of this worker may be up to {} s ahead of another's",
+                    state.clock_spread_us() / 1_000_000
+                );
+                let since = Instant::now();
+                self.wait_until(|| since.elapsed() >= SKEW_WAIT)?;
+            }
             return Ok(());
         }
         let (other, own, seconds) = (state.latest_clock(), self.setup.seat.worker, ahead_us / 1_000_000);
@@ -241,7 +273,7 @@ impl Driver {
             Phase::Restore => {
                 let digests = self.restore(state)?;
                 let now_us = self.setup.options.start_us.unwrap_or_else(|| self.clock.now_us());
-                Command::Restored { now_us: now_us.max(found_time_us(state)), digests }
+                Command::Restored { now_us: now_us.max(self.found_time_us(state)), digests }
             }
         }))
     }
@@ -260,7 +292,7 @@ impl Driver {
 
     /// The first step of a run. Nothing outside this process changes until the checkpoint is known to fit the plan.
     fn begin(&mut self, state: &State) -> Result<()> {
-        self.set_clock(found_time_us(state));
+        self.set_clock(self.found_time_us(state))?;
         let Setup { graph, options, placement, control, seat, .. } = &self.setup;
         let mut run = JobRun::new(&options.name, placement.cores(), options.memory_bytes, control.clone())
             .shared_by(graph.io_tables())
@@ -293,9 +325,10 @@ impl Driver {
     }
 
     /// Cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.
-    fn set_clock(&mut self, found_us: i64) {
+    fn set_clock(&mut self, found_us: i64) -> Result<()> {
         let options = &self.setup.options;
         let now_us = self.clock.now_us();
+        check_found_time(found_us, options.start_us.unwrap_or(now_us), self.setup.tuning.clock_use)?;
         let ahead_us = options.start_us.unwrap_or(now_us).max(found_us).saturating_sub(now_us);
         if found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US {
             let seconds = ahead_us / 1_000_000;
@@ -306,6 +339,15 @@ impl Driver {
             self.env = Arc::new(move |core| Box::new(OffsetClock::new(machine(core), now_us, ahead_us)));
             self.clock = (self.env)(CoreId(self.setup.placement.local().start as u16));
         }
+        Ok(())
+    }
+
+    /// The time of the last checkpoint, a lower bound for the job's clock unless the user has reset it. Later checkpoints keep
+    /// that time either way, as targets have stored it.
+    fn found_time_us(&self, state: &State) -> i64 {
+        let Tuning { clock_use, reset_time_s, .. } = self.setup.tuning;
+        let is_reset = |us: &i64| clock_use != ClockUse::State && reset_time_s == Some(us / 1_000_000);
+        state.checkpoint.as_ref().map(|checkpoint| checkpoint.time_us).filter(|us| !is_reset(us)).unwrap_or(i64::MIN)
     }
 
     /// Has the cores load their state.
@@ -378,7 +420,15 @@ impl Driver {
     }
 }
 
-/// The time of the last checkpoint, a lower bound for the job's clock.
-fn found_time_us(state: &State) -> i64 {
-    state.checkpoint.as_ref().map_or(i64::MIN, |checkpoint| checkpoint.time_us)
+fn check_found_time(found_us: i64, now_us: i64, clock_use: ClockUse) -> Result<()> {
+    let ahead_us = found_us.saturating_sub(now_us);
+    let remedy = match clock_use {
+        _ if ahead_us <= CHECKPOINT_AHEAD_US_MAX => return Ok(()),
+        ClockUse::None => return Ok(()),
+        ClockUse::Rows => format!("set 'checkpoint.reset-time' = '{}'", found_us / 1_000_000),
+        ClockUse::State => "its state depends on that time: start it from an earlier savepoint".to_owned(),
+    };
+    let message = format!("the last checkpoint's time is {} h ahead of this machine's clock", ahead_us / 3_600_000_000);
+    let hint = format!("check this machine's clock; if the job has run on a wrong one, {remedy}");
+    Err(Diagnostic::new(Code::CheckpointInFuture, message).hint(hint))
 }

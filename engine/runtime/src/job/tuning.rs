@@ -1,10 +1,23 @@
-//! What a job's SQL settings ask of the runtime, besides its [`JobOptions`].
+//! What a job's SQL asks of the runtime, besides its [`JobOptions`].
 
 use std::time::Duration;
 
 use super::options::JobOptions;
 
-/// How a job trades CPU time for latency. It has no effect on final results or stored state.
+/// How far a job depends on its clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClockUse {
+    /// At most for times to live.
+    #[default]
+    None,
+    /// Rows have its time.
+    Rows,
+    /// State relies on it never going back.
+    State,
+}
+
+/// How a job trades CPU time for latency, and treats its clock. It has no effect on stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tuning {
@@ -14,6 +27,10 @@ pub struct Tuning {
     pub spin: Option<Duration>,
     /// Whether [`JobOptions::pin`] also applies when the process may use more CPUs than it has cores.
     pub always_pins: bool,
+    /// Decides what happens if the last checkpoint is far ahead of the machine's clock.
+    pub clock_use: ClockUse,
+    /// The time of a checkpoint that the job's clock needn't resume from, in seconds since 1970.
+    pub reset_time_s: Option<i64>,
 }
 
 impl Tuning {

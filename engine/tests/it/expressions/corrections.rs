@@ -125,6 +125,37 @@ fn a_dot_matches_a_line_end_where_postgresql_says_so() {
 }
 
 #[test]
+fn paths_groups_and_word_ends_are_those_of_postgresql() {
+    assert_corrected(
+        "",
+        &[
+            ("SELECT doc #>> '{size}' FROM t WHERE id = 1", "3"),
+            (r#"SELECT '{"a": [5, {"b c": 7}]}' #>> '{a, 1, "b c"}' FROM t WHERE id = 1"#, "7"),
+            ("SELECT regexp_match(s, '(x)?(T).mp') FROM t WHERE id = 1", "[NULL, T]"),
+            ("SELECT id FROM t WHERE s ~ '[[:<:]]Temp[[:>:]]'", "1"),
+        ],
+    );
+}
+
+#[test]
+fn forms_that_were_refused_or_slow_give_their_values() {
+    let nested = (1..=20).fold("n".to_owned(), |inner, at| format!("least(greatest({inner}, id + {at}), 100)"));
+    let wide = "CAST('9999999999999999999999999999.99' AS DECIMAL(30, 2))";
+    for (query, expected) in [
+        ("SELECT max(EXPR$1) FROM (SELECT id, n + 1 FROM t)".to_owned(), "3"),
+        (
+            "SELECT CAST(CASE id WHEN 1 THEN '{1, NULL}' WHEN 2 THEN '5' END AS ARRAY<INT>) FROM t".to_owned(),
+            "NULL;[1, NULL];[5]",
+        ),
+        (format!("{FLINK} SELECT {nested} AS x FROM t"), "21;22;NULL"),
+        ("SELECT CAST(CAST('[' || id || ']' AS JSON) -> 0 AS STRING) FROM t".to_owned(), "1;2;3"),
+        (format!("SELECT avg({wide}) FROM t"), "9999999999999999999999999999.9900000000"),
+    ] {
+        assert_eq!(Folder::new().run(3, &query).as_deref(), Ok(expected), "{query}");
+    }
+}
+
+#[test]
 fn the_setting_gives_flinks_results() {
     assert_corrected(
         FLINK,

@@ -44,7 +44,6 @@ fn any_is_null_if_only_a_null_element_could_match() {
 #[test]
 fn what_cannot_be_computed_exactly_fails() {
     for (columns, expected) in [
-        ("CAST(s AS TEXT[])", "only if it is a literal"),
         ("'a'::TEXT[]", "as an array"),
         ("'{{a}}'::TEXT[]", "as an array"),
         ("d = '1.250000000000000000000000000000000000000001'", "as DECIMAL"),

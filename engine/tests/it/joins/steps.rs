@@ -131,7 +131,15 @@ impl Steps {
     /// Ends the epoch with the job's time and the watermark at `second`; returns the epoch's net changes at the sinks.
     fn try_tick(&mut self, second: i64) -> Result<Vec<String>> {
         let time_us = second * SECOND;
-        let mark = EpochMark { epoch: self.last.epoch.next(), time_us, watermark: Watermark(time_us), last: false };
+        self.mark(EpochMark { epoch: self.last.epoch.next(), time_us, watermark: Watermark(time_us), last: false })
+    }
+
+    /// Ends the input.
+    fn try_end(&mut self) -> Result<Vec<String>> {
+        self.mark(EpochMark { epoch: self.last.epoch.next(), watermark: Watermark::MAX, last: true, ..self.last })
+    }
+
+    fn mark(&mut self, mark: EpochMark) -> Result<Vec<String>> {
         (0..self.operators.len()).try_for_each(|at| self.call(at, &mut |operator, cx, out| operator.on_mark(&mark, cx, out)))?;
         self.last = mark;
         let weights = |batch: &DeltaBatch| (0..batch.num_rows()).map(|row| batch.weights.get(row)).collect();
@@ -276,7 +284,7 @@ fn a_scalar_subquery_must_not_have_two_rows() {
     let mut job = Steps::new("SELECT v, (SELECT v FROM c WHERE c.k = a.k) AS other FROM a");
     assert_eq!(job.insert("a", &["1,l", "2,m"]).insert("c", &["1,x", "3,y", "3,z"]).tick(1), ["+1 l|x", "+1 m|NULL"]);
     assert_eq!(job.insert("c", &["1,y"]).delete("c", &["1,x"]).tick(2), ["-1 l|x", "+1 l|y"]);
-    assert_eq!(job.insert("c", &["1,z"]).try_tick(3).unwrap_err().code, Code::SubqueryRows);
+    assert_eq!(job.insert("c", &["1,z"]).try_end().unwrap_err().code, Code::SubqueryRows);
 }
 
 #[test]
@@ -305,7 +313,7 @@ fn no_expression_fails_for_half_an_update() {
         assert_eq!(job.insert("c", &["1,1"]).insert("d", &["1,0"]).tick(1), ["+1 1"], "{sql}");
         job.delete("c", &["1,1"]).insert("c", &["1,70001"]).delete("d", &["1,0"]).insert("d", &["1,70000"]);
         assert_eq!(job.tick(2), NOTHING, "{sql}");
-        assert!(job.insert("d", &["1,5"]).try_tick(3).is_err(), "{sql}: this pair stays");
+        assert!(job.insert("d", &["1,5"]).try_end().is_err(), "{sql}: this pair stays");
     }
 }
 

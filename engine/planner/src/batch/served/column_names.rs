@@ -28,12 +28,24 @@ pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
         names.iter_mut().zip(items.iter().take_while(is_one)).for_each(|(name, item)| *name = of_item(item));
         names.iter_mut().rev().zip(items.iter().rev().take_while(is_one)).for_each(|(name, item)| *name = of_item(item));
     }
+    // The planner tells apart columns that are selected twice.
+    let column = |item: &SelectItem| match item {
+        SelectItem::UnnamedExpr(expr @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))) => own_name(expr),
+        _ => None,
+    };
+    let mut seen = std::collections::HashSet::new();
+    for (name, item) in names.iter_mut().zip(items).filter(|_| items.len() == width) {
+        *name = column(item).filter(|column| !seen.insert(column.clone())).or(name.take());
+    }
     names
 }
 
 fn of_item(item: &SelectItem) -> Option<String> {
     match item {
         SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => None,
+        SelectItem::ExprWithAlias { alias, .. } => {
+            Some(if alias.quote_style.is_some() { alias.value.clone() } else { alias.value.to_ascii_lowercase() })
+        }
         SelectItem::UnnamedExpr(expr) => Some(own_name(expr).or_else(|| fallback(expr)).unwrap_or_else(|| "?column?".to_owned())),
         _ => None,
     }

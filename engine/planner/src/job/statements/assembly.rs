@@ -178,6 +178,9 @@ impl ScriptPlanner<'_> {
         {
             errors.push(error);
         }
+        if !self.is_set(|key| key.eq_ignore_ascii_case("on_error")) {
+            crate::stream::io::posted_rows::skip_failures(&mut builder);
+        }
         empty_totals::withhold(&mut builder);
         temporal_filter::bound_downstream(&mut builder.plan);
         crate::stream::row_times::warn_of_ttl(&builder);

@@ -529,6 +529,7 @@ impl ScriptPlanner<'_> {
                     let preferred = done.graph.sinks().iter().filter_map(|(_, sink)| sink.checkpoint_interval()).max();
                     self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
                 }
+                self.tuning.clock_use = crate::stream::clock_use::of(&done.plan);
                 Ok(JobPlan {
                     graph: done.graph,
                     settings: self.settings,

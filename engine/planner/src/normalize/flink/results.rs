@@ -195,6 +195,9 @@ fn function(Call { name, args, has_clauses }: &Call<'_>, expr: &Expr) -> Result<
     }))
 }
 
+/// The longest argument of `greatest` that is repeated.
+const REPEATED_BYTES_MAX: usize = 512;
+
 fn template(name: &str, args: &[&Expr]) -> Option<String> {
     let joined = |between: &str| (1..=args.len()).map(|at| format!("${at}")).collect::<Vec<_>>().join(between);
     let unless_null = |value: &str| format!("CASE WHEN {} IS NOT NULL THEN {value} END", joined(" IS NOT NULL AND "));
@@ -204,6 +207,10 @@ fn template(name: &str, args: &[&Expr]) -> Option<String> {
         ("log", 1) => "ln($1)".into(),
         ("round", 1) => "round($1, 0)".into(),
         ("sqrt", 1) => "sqrt(CASE WHEN $1 < 0 THEN CAST('NaN' AS DOUBLE) ELSE $1 END)".into(),
+        // The other form repeats its arguments, so nested calls would double the plan.
+        ("greatest" | "least", 2..) if args.iter().any(|arg| arg.to_string().len() > REPEATED_BYTES_MAX) => {
+            format!("array_{}(array_without_nulls(ARRAY[{}]))", if name == "least" { "min" } else { "max" }, joined(", "))
+        }
         ("greatest" | "least" | "array_concat" | "array_join", 1..) => unless_null(&format!("{name}({})", joined(", "))),
         ("concat", 1..) => format!("('' || {})", joined(" || ")),
         ("left" | "right", 2) => format!("{name}($1, CASE WHEN $2 < 0 THEN 0 ELSE $2 END)"),

@@ -2,6 +2,7 @@
 
 mod core_waker;
 mod pace;
+mod poll_size;
 mod reader_thread;
 mod saved;
 
@@ -17,6 +18,7 @@ use serde_json::Value;
 use self::core_waker::CoreWaker;
 pub use self::pace::Pace;
 use self::pace::Steps;
+use self::poll_size::rows_to_ask;
 use self::reader_thread::{IDLE_PAUSE, IoMessage, IoReader, IoTaken, PollOptions, Reports};
 use self::saved::Saved;
 pub(crate) use self::saved::{check_positions, greatest_event_time, redistribute};
@@ -471,7 +473,7 @@ impl SourceStage {
         }
         self.not_before_us = i64::MIN;
         let mut events = std::mem::take(&mut self.events);
-        let polled = self.read_events(now_us, rows_max, &mut events)?;
+        let polled = self.read_events(now_us, rows_to_ask(rows_max, self.rows_in, self.bytes_in), &mut events)?;
         if let (true, Input::Core(reader)) = (self.keeps_time, &self.input) {
             self.reported_end_us = reader.epoch_end_us();
         }

@@ -16,6 +16,7 @@ use crate::ids::{CoreId, SplitId};
 use crate::job::control::{Control, IoThread};
 use crate::wake::Wake;
 
+use super::poll_size::rows_to_ask;
 use super::{Ending, Step};
 
 /// Messages about held splits that may wait for a reader's thread.
@@ -244,7 +245,7 @@ fn read_on(
 ) -> Result<()> {
     let core = polls.core;
     let (mut changed, mut is_first, mut last_rows) = (Vec::new(), true, Instant::now());
-    let mut number = 0;
+    let (mut number, mut rows_max) = (0, polls.rows);
     io.wake.attach();
     let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
     loop {
@@ -269,7 +270,7 @@ fn read_on(
             number += 1;
             let asked = Instant::now();
             let (mut events, mut reports) = (Vec::new(), Reports::default());
-            let answer = reader.poll(polls.rows, &mut events)?;
+            let answer = reader.poll(rows_max, &mut events)?;
             reports.collect(&mut *reader, &events, polls.keeps_watermarks);
             let was_first = std::mem::take(&mut is_first);
             if was_first {
@@ -298,6 +299,9 @@ fn read_on(
                 });
                 let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
                 io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+                if rows > 0 {
+                    rows_max = rows_to_ask(polls.rows, rows as u64, bytes as u64);
+                }
                 // A change of position without events goes with the next ones, as nothing was delivered in between.
                 let changed = std::mem::take(&mut changed);
                 let (read_before, ended_step) = (io.bytes_read.load(Ordering::Relaxed), reader.ended_step());
