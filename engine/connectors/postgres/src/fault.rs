@@ -94,7 +94,7 @@ impl Fault {
     /// Converts to a diagnostic; `unavailable` is the code for a server that cannot be reached.
     pub fn diagnose(self, server: &Server, unavailable: Code) -> Diagnostic {
         match self {
-            Self::Unavailable(why) => Diagnostic::new(unavailable, format!("{server} is unavailable: {why}")),
+            Self::Unavailable(why) => Diagnostic::new(unavailable, format!("{server} is unavailable: {why}")).of_outage(),
             Self::Refused { state, message } if state.is_empty() => {
                 Diagnostic::new(Code::DatabaseRefused, format!("cannot use {server}: {message}"))
             }

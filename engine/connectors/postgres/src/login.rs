@@ -53,6 +53,8 @@ pub fn negotiate<T>(server: &Server, attempt: impl Fn(&mut Login<'_>) -> PgResul
         // A proxy that ends TLS passes on the server's offer to bind, but shows another certificate.
         Progress::Bound if is_rejected => (Login::new(server, true, false), "without channel binding"),
         Progress::Plain if mode == Mode::Allow && is_rejected => (Login::new(server, true, true), "with TLS"),
+        // Whoever names a CA wants no login with a server that fails its check.
+        Progress::Handshake if server.tls.roots.is_some() => return Err(fault),
         Progress::Handshake | Progress::Encrypted if mode == Mode::Prefer && (is_rejected || has_tls_failed) => {
             (Login::new(server, false, false), "without TLS")
         }

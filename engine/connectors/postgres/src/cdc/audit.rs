@@ -1,16 +1,18 @@
 //! Compares a rewritten table with what the job has read of it.
 //!
 //! A table's checksum is the sum of its emitted rows' hashes times their weights. Upserts have no old rows, so theirs covers
-//! only the keys, and the audit emits all rows again.
+//! only the keys, and the audit emits all rows again. Without a snapshot, these only replace rows that the job has.
 
 use std::collections::VecDeque;
 
 use arrow::datatypes::DataType;
+use tiderace_base::batch::REFRESH_WEIGHT;
 use twox_hash::XxHash3_64;
 
 use super::batch::Batch;
 use super::offset::{Table, Visibility};
-use super::options::Settings;
+use super::options::{Settings, Start};
+use super::rewrite::Rewrite;
 use super::snapshot;
 use crate::catalog::NUMERIC;
 use crate::connection::{Connection, list, parsed};
@@ -71,7 +73,7 @@ pub enum Scanned {
 
 impl Audit {
     pub fn begin(settings: &Settings, table: &Table, subject: (usize, u64), waiting: &Waiting, stop: &Stop) -> PgResult<Self> {
-        tracing::warn!(table = table.full_name(), "the table was rewritten; reading it again to check its rows");
+        tracing::warn!(table = table.full_name(), "the table has changed outside the log; reading it again to check its rows");
         let mut scan = Connection::open(&settings.server, stop)?.reporting_to(waiting);
         scan.send_query(&format!(
             "{}; SELECT {} FROM {} t; COMMIT",
@@ -104,10 +106,10 @@ impl Audit {
             return Ok(if recent.0.iter().all(|xid| seen.sees(*xid)) { Scanned::Nothing } else { Scanned::Stale });
         }
         self.difference = self.difference.wrapping_add(hash(settings, table, &cells));
-        if settings.upsert_key.is_none() {
+        if settings.upsert_key.is_none() || table.rewrite.as_ref().is_some_and(Rewrite::only_removes) {
             return Ok(Scanned::Nothing);
         }
-        batch.push(table, &cells, None, 1, 0)?;
+        batch.push(table, &cells, None, if settings.start == Start::Initial { 1 } else { REFRESH_WEIGHT }, 0)?;
         Ok(Scanned::Bytes(scan.body().0.len()))
     }
 

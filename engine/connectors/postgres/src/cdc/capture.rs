@@ -1,8 +1,8 @@
 //! The thread that talks to the server for the sources of a group, and reconnects at its last offsets.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError};
 use std::time::{Duration, Instant};
 
@@ -52,6 +52,8 @@ pub struct Lane {
     pub is_temporary: bool,
     /// This run has decided to create or take over the slot.
     has_claimed: bool,
+    /// Open transactions have outgrown their [spool](super::spool) in this run.
+    pub has_overflowed: Arc<AtomicBool>,
     /// The offset after the last delivery.
     offset: Option<Offset>,
     /// By member.
@@ -78,7 +80,8 @@ impl Capture {
         let lanes = group.feeds.iter().zip(readers).map(|(feed, (offset, outs))| {
             let (run, settings) = (feed.run(), feed.settings());
             let is_temporary = run.checkpoints.is_none() && matches!(settings.start, Start::Initial | Start::Latest);
-            Lane { feed: feed.clone(), run, slot: settings.slot.clone(), is_temporary, has_claimed: false, offset, outs }
+            let (slot, has_overflowed) = (settings.slot.clone(), Arc::default());
+            Lane { feed: feed.clone(), run, slot, is_temporary, has_claimed: false, has_overflowed, offset, outs }
         });
         let (lanes, watched): (Vec<Lane>, _) = (lanes.collect(), session.clone());
         let share = lanes[0].run.buffer_bytes / DELIVERIES_IN_FLIGHT;
@@ -233,6 +236,12 @@ impl Lane {
         }
     }
 
+    /// Where transactions wait for their commit; `None` if they must wait on the server.
+    pub fn spool_folder(&self) -> Option<&Path> {
+        let folder = self.run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.as_path());
+        folder.filter(|folder| !folder.as_os_str().is_empty() && !self.has_overflowed.load(Ordering::Relaxed))
+    }
+
     /// Moves the offset; returns each member's delivery.
     fn advance(&mut self, update: Option<Update<'_>>) -> Vec<Delivery> {
         let members = 0..self.outs.len();
@@ -361,8 +370,12 @@ impl Lane {
             && !self.has_claimed
             && !marker.as_ref().is_some_and(|marker| marker.exists())
         {
-            let is_own = publication::comment(sql, settings)?
-                .is_some_and(|found| self.run.has_other_revisions || found == comment || found == CREATED_HERE);
+            let is_own = match publication::comment(sql, settings)? {
+                Some(found) if self.run.has_other_revisions || found == comment || found == CREATED_HERE => true,
+                Some(found) if found.starts_with(CREATED_HERE) => false,
+                // An administrator has made it for the job.
+                _ => setup::is_unread(sql, slot)?,
+            };
             if !is_own && !self.feed.members.iter().any(|member| member.takes_over) {
                 let message = format!("replication slot '{slot}' already exists and may belong to another consumer");
                 let hint = format!(

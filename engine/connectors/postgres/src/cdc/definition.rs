@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic};
+use twox_hash::XxHash3_64;
 
 use super::feed::Feed;
 use super::offset::{Offset, Table};
-use super::options::{ACCEPT_PUBLICATION, IGNORE_UNLOGGED, Settings, Start};
+use super::options::{ACCEPT_CHANGE, ACCEPT_PUBLICATION, IGNORE_UNLOGGED, Settings, Start};
 use super::publication::unpublished;
 use super::rewrite;
 use super::setup::{NEW_SNAPSHOT, not_set_up};
@@ -70,6 +71,31 @@ pub struct Relative {
     pub columns: BTreeMap<String, u32>,
 }
 
+impl Definition {
+    /// Names the change that has led to this definition, for [`ACCEPT_CHANGE`].
+    pub fn change_id(&self) -> String {
+        let numbers = self.tree.iter().flat_map(|(oid, of)| [*oid, of.file, of.attached.0, of.is_logged.into()]);
+        format!("{:08x}", XxHash3_64::oneshot(&numbers.flat_map(u32::to_le_bytes).collect::<Vec<_>>()) as u32)
+    }
+
+    /// The partitions that were dropped or detached before `new`, even if they have returned.
+    pub fn departed<'a>(&'a self, new: &'a Self) -> impl Iterator<Item = (&'a u32, &'a Relative)> {
+        let has_left = |oid, old: &Relative| new.tree.get(oid).is_none_or(|new| new.attached.0 != old.attached.0);
+        self.tree.iter().filter(move |(oid, old)| old.is_partition && has_left(*oid, old))
+    }
+}
+
+/// Fails with `message`, unless the user has accepted the change `id`.
+pub fn accept(settings: &Settings, id: &str, message: String) -> PgResult<()> {
+    if settings.accepted_changes.iter().any(|accepted| accepted == id) {
+        tracing::warn!(code = %Code::CapturedTableChanged, "{message}");
+        return Ok(());
+    }
+    let ids: Vec<&str> = settings.accepted_changes.iter().map(String::as_str).chain([id]).collect();
+    let hint = format!("{NEW_SNAPSHOT}; or, to ignore this change, set '{ACCEPT_CHANGE}' = '{}' and resume", ids.join(","));
+    Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into())
+}
+
 pub fn changed(table: &Table, how: &str) -> Fault {
     Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name())).hint(NEW_SNAPSHOT).into()
 }
@@ -120,6 +146,7 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
     if let Some(table) = unpublished(connection, feed.settings(), tables)?.pop() {
         return Err(changed(table, "is no longer published in full: it was removed from the publication, or that was changed"));
     }
+    let mut accepted = Vec::new();
     for (table, new) in tables.iter().zip(&found) {
         let settings = &feed.members[table.member];
         let Some(old) = &table.definition else {
@@ -148,16 +175,14 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
         }
         compare_types(table, &old.types, &new.types)?;
         if let Some(how) = tree_change(connection, settings, tables, table, &old.tree, &new.tree)? {
-            let hint = format!("{NEW_SNAPSHOT}; or, to ignore the change, set '{IGNORE_UNLOGGED}' = 'true' and resume");
-            return Err(Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name()))
-                .hint(hint)
-                .into());
+            accept(settings, &new.change_id(), format!("table {} {how}", table.full_name()))?;
+            accepted.push(table.oid);
         }
     }
     for (table, new) in tables.iter_mut().zip(found) {
         let settings = &feed.members[table.member];
-        if settings.ignores_unlogged && table.is_partitioned {
-            table.checksum = None;
+        if settings.ignores_unlogged && table.is_partitioned || accepted.contains(&table.oid) {
+            (table.checksum, table.used_partitions) = (None, None);
         }
         if let Some(old) = &table.definition
             && let Some(rewrite) = rewrite::find(connection, settings, table, (old, &new), running_xid)?
@@ -297,7 +322,7 @@ fn uncaptured<'a>(
     })
 }
 
-/// How rows have entered or left a table without being logged.
+/// How rows have entered a table without being logged.
 fn tree_change(
     connection: &mut Connection,
     settings: &Settings,
@@ -312,10 +337,6 @@ fn tree_change(
     let is_known = |oid: u32| old.get(&oid).is_some_and(|old| old.is_logged == new[&oid].is_logged);
     if let Some((_, problem, _)) = uncaptured(settings, tables, table, new).find(|(oid, ..)| !is_known(*oid)) {
         return Ok(Some(problem));
-    }
-    let has_left = |(oid, old): &(&u32, &Relative)| new.get(oid).is_none_or(|new| new.attached.0 != old.attached.0);
-    if let Some((_, Relative { name, .. })) = old.iter().filter(|(_, old)| old.is_partition).find(has_left) {
-        return Ok(Some(format!("has lost the rows of partition {name}, which was dropped or detached")));
     }
     for (oid, Relative { name, attached: (xid, command), .. }) in
         new.iter().filter(|(oid, new)| new.is_partition && !old.contains_key(oid))

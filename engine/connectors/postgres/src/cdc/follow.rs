@@ -7,6 +7,7 @@ use super::capture::{Capture, Opened, Update};
 use super::log::Log;
 use super::merge::{Merge, Order, Stream};
 use super::offset::Phase;
+use super::replay::Replay;
 use super::setup;
 use crate::fault::PgResult;
 
@@ -21,13 +22,18 @@ const SLOT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
     let order = Order::new(&opened.iter().map(|opened| opened.offset.log).collect::<Vec<_>>());
     let (mut merge, mut logs) = (Merge { order, streams: Vec::new() }, Vec::new());
-    for (at, Opened { mut sql, stream, offset }) in opened.into_iter().enumerate() {
+    for (at, Opened { mut sql, stream, mut offset }) in opened.into_iter().enumerate() {
         capture.current = at;
         let lane = &capture.lanes[at];
-        merge.streams.push(Stream::start(stream, lane, offset.log.lsn)?);
+        let confirmed = setup::slot(&mut sql, &lane.slot)?.map_or(offset.log.lsn, |slot| slot.confirmed);
+        let replay = Replay::new(&mut offset.log, confirmed);
+        merge.streams.push(Stream::start(stream, lane, replay.start_lsn)?);
         // Only now is it certain that no other connection can advance the slot.
         setup::check_slot(&mut sql, &lane.slot, offset.log.lsn)?;
-        let mut log = Log::new(&lane.feed, sql, offset, &capture.stop)?;
+        if setup::slot(&mut sql, &lane.slot)?.is_some_and(|slot| slot.confirmed > replay.start_lsn) {
+            return Err(setup::in_use(&lane.slot));
+        }
+        let mut log = Log::new(&lane.feed, sql, offset, replay, &capture.stop)?;
         log.check_catalog()?;
         logs.push(log);
     }

@@ -14,6 +14,7 @@ use super::feed::Feed;
 use super::offset::{Offset, Phase, Table, Visibility};
 use super::options::{Origin, Settings};
 use super::pgoutput::{Change, Message, Transaction, Tuple};
+use super::replay::Replay;
 use super::rewrite;
 use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
 use super::snapshot::{column, ranges_of, typed};
@@ -49,6 +50,7 @@ pub struct Log {
     rewritten: Option<usize>,
     audit: Option<Audit>,
     recent: Recent,
+    replay: Replay,
 }
 
 /// A row of the log, but for its cells.
@@ -102,7 +104,7 @@ fn fetch(
 }
 
 impl Log {
-    pub fn new(feed: &Arc<Feed>, mut sql: Connection, offset: Offset, stop: &Stop) -> PgResult<Self> {
+    pub fn new(feed: &Arc<Feed>, mut sql: Connection, offset: Offset, replay: Replay, stop: &Stop) -> PgResult<Self> {
         Ok(Self {
             feed: feed.clone(),
             version: sql.version()?,
@@ -120,6 +122,7 @@ impl Log {
             rewritten: None,
             audit: None,
             recent: Recent::default(),
+            replay,
         })
     }
 
@@ -127,7 +130,10 @@ impl Log {
         let at = &mut self.offset.log;
         match message {
             // Also moves the slot past the changes of other tables and databases.
-            Message::KeepAlive { lsn, .. } if self.open.is_none() && at.begun.is_none() => at.lsn = at.lsn.max(lsn),
+            Message::KeepAlive { lsn, .. } if self.open.is_none() && at.begun.is_none() => {
+                self.replay.pass(lsn)?;
+                at.lsn = at.lsn.max(lsn);
+            }
             Message::KeepAlive { .. } | Message::Other => {}
             Message::Begin(transaction) => {
                 self.open = Some((transaction, 0));
@@ -138,13 +144,16 @@ impl Log {
             Message::Commit { end_lsn } => {
                 at.lsn = at.lsn.max(end_lsn);
                 at.begun = at.begun.filter(|(commit_lsn, _)| *commit_lsn >= end_lsn);
-                self.open = None;
+                if let Some((transaction, 1..)) = self.open.take() {
+                    at.last_commit = Some((transaction.commit_lsn, Some(transaction.committed_us)));
+                }
             }
             Message::Relation { table, columns, identity } => {
                 let needs_old_rows = |root: &u32| {
                     self.offset.tables.iter().any(|of| of.oid == *root && self.feed.members[of.member].upsert_key.is_none())
                 };
-                if let Some(root) = self.described.take().filter(needs_old_rows) {
+                let root = self.described.take();
+                if let Some(root) = root.filter(needs_old_rows) {
                     self.sparse.remove(&(root, table));
                     if let Some(identity) = &identity {
                         tracing::warn!(
@@ -154,10 +163,17 @@ impl Log {
                         self.sparse.insert((root, table), identity.len());
                     }
                 }
+                let roots = self.offset.tables.iter_mut().filter(|of| Some(of.oid) == root);
+                for used in roots.filter_map(|root| root.used_partitions.as_mut()) {
+                    self.has_new_tables |= used.insert(table);
+                }
                 self.describe(table, &columns, &identity.unwrap_or_default())?;
             }
             Message::Truncate(oids) => {
-                let xid = self.open.ok_or_else(Fault::protocol)?.0.xid;
+                let Transaction { xid, commit_lsn, .. } = self.open.ok_or_else(Fault::protocol)?.0;
+                if commit_lsn < at.lsn {
+                    return Ok(());
+                }
                 if let Some(table) =
                     self.offset.tables.iter().find(|table| oids.contains(&table.oid) && table.has_seen(xid) != Some(true))
                 {
@@ -198,7 +214,7 @@ impl Log {
         let (transaction, count) = self.open.as_mut().ok_or_else(Fault::protocol)?;
         *count += 1;
         let (reached, transaction) = (Some((transaction.commit_lsn, *count)), *transaction);
-        if reached <= self.offset.log.begun {
+        if self.replay.repeats(&transaction)? || reached <= self.offset.log.begun {
             return Ok(());
         }
         self.offset.log.begun = reached;
@@ -357,21 +373,28 @@ impl Log {
         let (index, lsn) = (self.audit.as_ref().map_or(next, |audit| audit.subject.0), self.offset.log.lsn);
         let table = &mut self.offset.tables[index];
         let Some(rewrite) = &table.rewrite else { return Ok(()) };
+        let settings = &self.feed.members[table.member];
         match &self.audit {
             // Rows from before the rewrite must not replace those of the scan.
-            None if lsn >= rewrite.before_lsn => {
-                let settings = &self.feed.members[table.member];
-                self.audit = Some(Audit::begin(settings, table, (index, rewrite.before_lsn), waiting, &self.stop)?);
-            }
-            Some(audit) if lsn >= audit.end_lsn => {
-                if table.checksum.is_some() && audit.difference != 0 {
-                    return Err(rewrite.has_changed_rows(table));
+            None if lsn >= rewrite.before_lsn => match rewrite.has_removed_rows(table) {
+                Some(true) => rewrite.accept(settings, table, "may differ", None)?,
+                Some(false) => {}
+                None => {
+                    self.audit = Some(Audit::begin(settings, table, (index, rewrite.before_lsn), waiting, &self.stop)?);
+                    return Ok(());
                 }
-                (table.rewrite, self.has_new_tables) = (None, true);
-                self.find_rewritten();
+            },
+            Some(audit) if lsn >= audit.end_lsn => {
+                if let Some(checksum) = table.checksum.filter(|_| audit.difference != 0) {
+                    rewrite.accept(settings, table, "differ", None)?;
+                    // The next audit must find only later changes.
+                    table.checksum = Some(checksum.wrapping_add(audit.difference));
+                }
             }
-            _ => {}
+            _ => return Ok(()),
         }
+        (table.rewrite, self.has_new_tables) = (None, true);
+        self.find_rewritten();
         Ok(())
     }
 

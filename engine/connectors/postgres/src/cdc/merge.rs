@@ -1,7 +1,7 @@
 //! Merges the streams of several slots of one database in the order of their commits.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::capture::Lane;
@@ -9,8 +9,10 @@ use super::feed::Feed;
 use super::offset::{LogOffset, Phase, lsn_text};
 use super::pgoutput::{self, Message, Transaction};
 use super::setup;
+use super::spool::{HAS_STREAMING, Spool, Taken};
 use crate::connection::{Connection, identifier};
 use crate::fault::{Fault, PgResult};
+use crate::message::Body;
 
 /// The `wal_sender_timeout` of our connections. The server's own may be shorter than a pause under back-pressure.
 pub const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,6 +24,10 @@ pub struct Stream {
     connection: Connection,
     feed: Arc<Feed>,
     is_temporary: bool,
+    spool: Option<Spool>,
+    has_overflowed: Arc<AtomicBool>,
+    /// Whether the last message is the spool's.
+    is_spooled: bool,
     /// All commits before this LSN were read.
     received: u64,
     /// The LSN to which the slot was moved, and when the server last heard from us.
@@ -30,19 +36,50 @@ pub struct Stream {
 
 impl Stream {
     pub fn start(mut connection: Connection, lane: &Lane, lsn: u64) -> PgResult<Self> {
+        let can_stream = connection.version()? >= HAS_STREAMING;
+        let spool = lane.spool_folder().filter(|_| can_stream).map(Spool::new);
+        let protocol = if spool.is_some() { "proto_version '2', streaming 'on'" } else { "proto_version '1'" };
         connection.send_query(&format!(
-            "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
+            "START_REPLICATION SLOT {} LOGICAL {} ({protocol}, publication_names '{}')",
             identifier(&lane.slot),
             lsn_text(lsn),
             identifier(&lane.feed.settings().publication).replace('\'', "''"),
         ))?;
         connection.until(b'W')?;
-        let (feed, is_temporary) = (lane.feed.clone(), lane.is_temporary);
-        Ok(Self { connection, feed, is_temporary, received: lsn, reported: (0, Instant::now()) })
+        let (feed, is_temporary, has_overflowed) = (lane.feed.clone(), lane.is_temporary, lane.has_overflowed.clone());
+        let reported = (0, Instant::now());
+        Ok(Self { connection, feed, is_temporary, spool, has_overflowed, is_spooled: false, received: lsn, reported })
+    }
+
+    /// Whether [`Self::message`] is a new one to handle; `None`: none came in time.
+    fn poll(&mut self) -> PgResult<Option<bool>> {
+        self.is_spooled = self.spool.as_mut().map_or(Ok(false), Spool::advance).map_err(|error| self.overflow(&error))?;
+        if self.is_spooled {
+            return Ok(Some(true));
+        }
+        let is_data = self.receive()?;
+        let Some(spool) = self.spool.as_mut().filter(|_| is_data == Some(true)) else { return Ok(is_data) };
+        match spool.take(self.connection.body().0)? {
+            Taken::No => {}
+            Taken::Stored => return Ok(Some(false)),
+            Taken::Committed => self.is_spooled = true,
+            Taken::Overflow(error) => return Err(self.overflow(&error)),
+        }
+        Ok(Some(true))
+    }
+
+    fn message(&self) -> Body<'_> {
+        self.spool.as_ref().filter(|_| self.is_spooled).map_or_else(|| self.connection.body(), Spool::message)
+    }
+
+    /// The capture reconnects, and then gets only whole transactions.
+    fn overflow(&self, error: &std::io::Error) -> Fault {
+        self.has_overflowed.store(true, Ordering::Relaxed);
+        Fault::Unavailable(format!("a new connection on which it keeps open transactions itself, as the job cannot: {error}"))
     }
 
     /// Whether the connection's last message is one of replication; `None`: none came in time.
-    fn poll(&mut self) -> PgResult<Option<bool>> {
+    fn receive(&mut self) -> PgResult<Option<bool>> {
         let unpublished = || {
             let publication = identifier(&self.feed.settings().publication);
             setup::gone(format!("the slot has changes from a time when publication {publication} did not exist"))
@@ -157,12 +194,11 @@ impl Merge {
                 return stream.report(Instant::now(), false, is_behind && self.order.open.is_none()).map(|()| None);
             }
         }
-        let body = stream.connection.body();
+        let body = stream.message();
         let (bytes, message) = (body.0.len(), Message::read(body)?);
         let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
-        if let Some(message) = self.order.note(slot, message) {
-            stream.received = take(slot, message)?;
-        }
+        let received = self.order.note(slot, message).map(|message| take(slot, message)).transpose()?;
+        stream.received = received.unwrap_or(stream.received);
         if is_asked {
             stream.report(Instant::now(), true, false)?;
         }

@@ -18,11 +18,13 @@ mod options;
 mod pgoutput;
 mod publication;
 mod reader;
+mod replay;
 mod resume;
 mod rewrite;
 mod setup;
 mod slot;
 mod snapshot;
+mod spool;
 
 use std::any::Any;
 use std::sync::atomic::Ordering;

@@ -1,5 +1,6 @@
 //! A capture's position, as stored in checkpoints.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,9 @@ pub struct LogOffset {
     /// A hash of the OIDs of the tables whose changes `begun` counts; `None` in older checkpoints.
     #[serde(default)]
     pub counted: Option<u64>,
+    /// The LSN and time of the last commit with changes. Before the first, the LSN at which the job began, without a time.
+    #[serde(default)]
+    pub last_commit: Option<(u64, Option<i64>)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -91,6 +95,9 @@ pub struct Table {
     pub definition: Option<Definition>,
     #[serde(default)]
     pub rewrite: Option<Rewrite>,
+    /// The partitions that have had rows since the job's start; `None` if it has a snapshot, and in older checkpoints.
+    #[serde(default)]
+    pub used_partitions: Option<BTreeSet<u32>>,
     /// Of the rows emitted so far, for an [audit](super::audit); `None` unless these are known to be all rows.
     #[serde(skip)]
     pub checksum: Option<u64>,

@@ -22,6 +22,7 @@ const HEARTBEAT: &str = "heartbeat.interval.ms";
 const FAILOVER: &str = "debezium.slot.failover";
 pub const TAKE_OVER: &str = "slot.take-over";
 pub const ACCEPT_PUBLICATION: &str = "scan.accept-publication-change";
+pub const ACCEPT_CHANGE: &str = "scan.accept-change";
 pub const IGNORE_UNLOGGED: &str = "scan.ignore-unlogged-changes";
 pub const IGNORE_REWRITTEN: &str = "scan.ignore-rewritten-columns";
 const BINDING: &str = "debezium.database.channelBinding";
@@ -62,6 +63,13 @@ pub const OPTIONS: &[OptionSpec] = &[
         default: None,
         required: false,
         doc: "Continue after an ALTER PUBLICATION that kept all changes published. TR-3273 gives the value, which accepts only that one.",
+    },
+    OptionSpec {
+        key: ACCEPT_CHANGE,
+        kind: Text,
+        default: None,
+        required: false,
+        doc: "Continue after one change of a table that the log does not show. TR-3273 gives the value; separate several by commas.",
     },
     optional(
         IGNORE_UNLOGGED,
@@ -133,6 +141,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     FAILOVER,
     TAKE_OVER,
     ACCEPT_PUBLICATION,
+    ACCEPT_CHANGE,
     IGNORE_UNLOGGED,
     IGNORE_REWRITTEN,
 ];
@@ -181,6 +190,7 @@ pub struct Settings {
     pub takes_over: bool,
     pub has_failover: bool,
     pub accepted_publication: Option<String>,
+    pub accepted_changes: Vec<String>,
     pub ignores_unlogged: bool,
     pub ignores_rewritten: bool,
     /// Whether watermark alignment may pause it.
@@ -272,6 +282,12 @@ impl Settings {
             takes_over: options.bool(TAKE_OVER)?.unwrap_or(false),
             has_failover: options.bool(FAILOVER)?.unwrap_or(true),
             accepted_publication: options.text(ACCEPT_PUBLICATION).map(str::to_owned),
+            accepted_changes: options
+                .text(ACCEPT_CHANGE)
+                .iter()
+                .flat_map(|ids| ids.split(','))
+                .map(|id| id.trim().to_owned())
+                .collect(),
             ignores_unlogged: options.bool(IGNORE_UNLOGGED)?.unwrap_or(false),
             ignores_rewritten: options.bool(IGNORE_REWRITTEN)?.unwrap_or(false),
             is_aligned: options.iter().any(|(key, _)| key == ALIGNMENT_DRIFT),

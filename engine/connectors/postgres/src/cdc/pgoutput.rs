@@ -1,4 +1,4 @@
-//! The messages of logical replication: version 1 of `pgoutput`, in which transactions come whole, in the order of their commits.
+//! The messages of `pgoutput` for whole transactions, which come in the order of their commits.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,4 @@
-//! Finds tables that were rewritten in a way that may have changed their rows. The log shows nothing of a rewrite.
+//! Finds tables that were rewritten in a way that may have changed their rows, or that lost a partition. The log shows neither.
 //!
 //! The catalog looks the same after `ALTER … TYPE bigint` with and without `USING v * 100`, so only an
 //! [audit](super::audit) of the rows tells them apart.
@@ -9,13 +9,13 @@ use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic};
 
-use super::definition::{Definition, Relative, changed, rows_of};
+use super::definition::{Definition, Relative, accept, changed, rows_of};
 use super::offset::Table;
-use super::options::{IGNORE_REWRITTEN, IGNORE_UNLOGGED, Origin, Settings, Start};
+use super::options::{Origin, Settings, Start};
 use super::setup::{self, INSUFFICIENT_PRIVILEGE, NEW_SNAPSHOT};
 use crate::catalog::{Attribute, NUMERIC, attributes};
 use crate::connection::Connection;
-use crate::fault::{Fault, PgResult};
+use crate::fault::PgResult;
 
 /// How many rows of a rewritten table are searched for one that is older than the rewrite.
 const SAMPLE_ROWS: usize = 10_000;
@@ -30,18 +30,37 @@ pub struct Rewrite {
     may_change_keys: bool,
     /// It was committed before this LSN.
     pub before_lsn: u64,
+    /// The partitions that have left, if nothing else has happened.
+    #[serde(default)]
+    removed: Vec<u32>,
+    /// See [`Definition::change_id`].
+    #[serde(default = "older_id")]
+    id: String,
+}
+
+fn older_id() -> String {
+    "0".to_owned()
 }
 
 impl Rewrite {
-    /// The error if the rows are known to differ.
-    pub fn has_changed_rows(&self, table: &Table) -> Fault {
-        self.error(format!("the rows of table {} differ from those that the job has read: {}", table.full_name(), self.cause))
+    pub fn only_removes(&self) -> bool {
+        !self.removed.is_empty()
     }
 
-    fn error(&self, message: String) -> Fault {
-        let option = if self.is_of_column { IGNORE_REWRITTEN } else { IGNORE_UNLOGGED };
-        let hint = format!("{NEW_SNAPSHOT}; or, to ignore the change, set '{option}' = 'true' and resume");
-        Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into()
+    /// Whether a removed partition has had rows, once the log is read up to [`Self::before_lsn`]. `None` if only an audit can tell.
+    pub fn has_removed_rows(&self, table: &Table) -> Option<bool> {
+        let used = table.used_partitions.as_ref().filter(|_| self.only_removes())?;
+        Some(self.removed.iter().any(|oid| used.contains(oid)))
+    }
+
+    /// Fails, unless the user has accepted this change. `verb` says how certain it is that the rows differ.
+    pub fn accept(&self, settings: &Settings, table: &Table, verb: &str, obstacle: Option<&str>) -> PgResult<()> {
+        let (name, obstacle) = (table.full_name(), obstacle.map_or_else(String::new, |obstacle| format!("; {obstacle}")));
+        accept(
+            settings,
+            &self.id,
+            format!("the rows of table {name} {verb} from those that the job has read: {}{obstacle}", self.cause),
+        )
     }
 }
 
@@ -79,11 +98,17 @@ pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i3
             Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into())
         }
     };
-    settings.cells(table).enumerate().map(find).collect()
+    let found: Vec<usize> = settings.cells(table).enumerate().map(find).collect::<PgResult<_>>()?;
+    // Columns keep their order, so another one shows names that were swapped, even if they have been swapped back since.
+    let mut numbers: Vec<_> = found.iter().zip(settings.cells(table)).filter_map(|(at, of)| Some((*at, of.number?))).collect();
+    numbers.sort_unstable();
+    if !numbers.is_sorted_by_key(|(_, number)| *number) {
+        return Err(changed(table, "has changes from a time when its columns had each other's names"));
+    }
+    Ok(found)
 }
 
-/// Compares two definitions of a table. No transaction before `running_xid` was open when `old` was read.
-pub fn find(
+fn find_rewritten(
     connection: &mut Connection,
     settings: &Settings,
     table: &Table,
@@ -125,9 +150,41 @@ pub fn find(
                 || table.key.iter().any(|column| is_altered(&column))
                 || earlier.is_some_and(|earlier| earlier.may_change_keys),
             before_lsn: setup::reachable_lsn(connection)?,
+            removed: Vec::new(),
+            id: new.change_id(),
         }));
     }
     Ok(None)
+}
+
+/// Compares two definitions of a table. No transaction before `running_xid` was open when `old` was read.
+pub fn find(
+    connection: &mut Connection,
+    settings: &Settings,
+    table: &Table,
+    (old, new): (&Definition, &Definition),
+    running_xid: Option<u32>,
+) -> PgResult<Option<Rewrite>> {
+    let rewritten = find_rewritten(connection, settings, table, (old, new), running_xid)?;
+    let Some((_, Relative { name, .. })) = old.departed(new).next().filter(|_| !settings.ignores_unlogged) else {
+        return Ok(rewritten);
+    };
+    let earlier = rewritten.as_ref().or(table.rewrite.as_ref());
+    let mut removed: Vec<u32> = old.departed(new).map(|(oid, _)| *oid).collect();
+    // One that has returned may have been written to meanwhile.
+    if removed.iter().any(|oid| new.tree.contains_key(oid)) || earlier.is_some_and(|earlier| !earlier.only_removes()) {
+        removed.clear();
+    } else {
+        removed.extend(earlier.iter().flat_map(|earlier| &earlier.removed));
+    }
+    Ok(Some(Rewrite {
+        cause: format!("partition {name}, which was dropped or detached, may have had rows"),
+        is_of_column: false,
+        may_change_keys: true,
+        before_lsn: setup::reachable_lsn(connection)?,
+        removed,
+        id: new.change_id(),
+    }))
 }
 
 /// Whether the transaction that last changed a relation also added or altered a column, which would explain its rewrite.
@@ -171,20 +228,21 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
         return Ok(());
     }
     let is_upsert = settings.upsert_key.is_some();
-    let obstacle = if settings.start != Start::Initial {
+    let can_read_again = is_upsert && !rewrite.may_change_keys && settings.start != Start::Snapshot;
+    let obstacle = if rewrite.has_removed_rows(table).is_some() {
+        return Ok(());
+    } else if settings.start != Start::Initial && !can_read_again {
         "the job has no snapshot to compare them with"
-    } else if table.checksum.is_none() && (!is_upsert || rewrite.may_change_keys) {
+    } else if table.checksum.is_none() && !can_read_again {
         "the job has no checksum to compare them with, as it began with an older release, ignores some changes, or now reads other columns"
-    } else if is_upsert && settings.origins.contains(&Origin::Committed) {
+    } else if is_upsert && settings.origins.contains(&Origin::Committed) && !rewrite.only_removes() {
         "reading them again would lose their 'op_ts'"
     } else {
         return Ok(());
     };
-    Err(rewrite.error(format!(
-        "the rows of table {} may differ from those that the job has read: {}; {obstacle}",
-        table.full_name(),
-        rewrite.cause
-    )))
+    rewrite.accept(settings, table, "may differ", Some(obstacle))?;
+    (table.rewrite, table.checksum) = (None, None);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub const INSUFFICIENT_PRIVILEGE: &str = "42501";
 /// From this version on, the server refuses updates and deletes of a published table with `REPLICA IDENTITY FULL` unless all its
 /// generated columns are published.
 pub const NEEDS_GENERATED_COLUMNS: u32 = 180_000;
+/// From this version on, the server counts what is read from each slot.
+const HAS_SLOT_STATISTICS: u32 = 140_000;
 /// From this version on, slots can be synchronized to standbys.
 const HAS_FAILOVER_SLOTS: u32 = 170_000;
 
@@ -77,9 +79,14 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
             ranges: Vec::new(),
             definition: None,
             rewrite: None,
+            used_partitions: None,
             checksum: (settings.start == Start::Initial).then_some(0),
         };
         table.read = Some(settings.read_names(&table));
+        if table.is_partitioned && !settings.start.has_snapshot() {
+            let used = format!("SELECT relid::oid FROM pg_partition_tree({oid}) WHERE pg_relation_size(relid) > 0");
+            table.used_partitions = Some(connection.rows(&used)?.iter().map(|[oid]| parsed(oid)).collect::<PgResult<_>>()?);
+        }
         check_key(connection, settings, &table)?;
         if settings.start != Start::Snapshot {
             check_logging(connection, settings, &table)?;
@@ -244,6 +251,15 @@ pub fn slot(connection: &mut Connection, name: &str) -> PgResult<Option<Slot>> {
         tracing::warn!(slot = name, retained_bytes, "the replication slot retains more than 1 GiB of WAL");
     }
     Ok(Some(Slot { confirmed: parsed(&confirmed)?, is_active: active == "t" }))
+}
+
+/// Whether the server's statistics show that nobody has read a change from the slot.
+pub fn is_unread(connection: &mut Connection, name: &str) -> PgResult<bool> {
+    let unread = format!(
+        "SELECT FROM pg_stat_replication_slots WHERE slot_name = {} AND total_txns = 0 AND stats_reset IS NULL",
+        literal(name)
+    );
+    Ok(connection.version()? >= HAS_SLOT_STATISTICS && !connection.rows::<0>(&unread)?.is_empty())
 }
 
 /// Creates the job's persistent slot unless it exists; returns its LSN.

@@ -1,4 +1,4 @@
-//! Notices that a table of updates was dropped and created again.
+//! Notices that a table of updates was truncated, or dropped and created again.
 
 use tiderace_connect::connect::{JobRun, KnownTarget, TargetIdentity};
 
@@ -31,9 +31,12 @@ impl KnownTable {
 /// A dump of the whole schema gives the sink's own table a new OID, too.
 fn identify(connection: &mut Connection, target: &str) -> PgResult<TargetIdentity> {
     let query = format!(
-        "SELECT oid, to_regclass(relnamespace::regnamespace || '.{TABLE}')::oid FROM pg_class WHERE oid = {}::regclass",
+        "WITH RECURSIVE tree(id) AS (SELECT {0}::regclass::oid UNION SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+         SELECT oid, to_regclass(relnamespace::regnamespace || '.{TABLE}')::oid, \
+           (SELECT min((SELECT nullif(relfilenode, 0)::bigint FROM pg_class WHERE oid = id)) FROM tree) \
+         FROM pg_class WHERE oid = {0}::regclass",
         literal(target)
     );
-    let [id, server] = connection.rows(&query)?.pop().ok_or_else(Fault::protocol)?;
-    Ok(TargetIdentity { id, server, partitions: 0 })
+    let [id, server, storage] = connection.rows(&query)?.pop().ok_or_else(Fault::protocol)?;
+    Ok(TargetIdentity { id, server, storage, partitions: 0 })
 }

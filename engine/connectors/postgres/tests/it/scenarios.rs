@@ -261,6 +261,11 @@ fn rewrites() {
 }
 
 #[test]
+fn streaming() {
+    run("streaming");
+}
+
+#[test]
 fn tls() {
     run("tls");
 }

@@ -28,7 +28,7 @@ const CORES_MAX: usize = 3;
 const FAILURES_SHOWN_MAX: usize = 30;
 
 /// At least one judged query in a hundred must have each of these.
-const FEATURES: [&str; 16] = [
+const FEATURES: [&str; 19] = [
     "CAST(",
     "TRY_CAST(",
     "NULL",
@@ -45,6 +45,9 @@ const FEATURES: [&str; 16] = [
     "LEFT JOIN",
     "GROUP BY",
     " OVER (",
+    "regexp_",
+    "AS JSON)",
+    "avg(",
 ];
 
 /// `judge` returns a query's rows on one line, or ERROR. `try_int` is TRY_CAST.
