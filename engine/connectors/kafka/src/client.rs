@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -41,6 +41,7 @@ pub const TOPIC_ACL_HINT: &str = "grant Read on the topic to a source, Write to 
 /// Receives a client's callbacks.
 pub struct Context {
     login: Arc<Login>,
+    created: SystemTime,
     /// The last error of a connection.
     last_error: Mutex<Option<(RDKafkaErrorCode, String)>>,
 }
@@ -79,7 +80,7 @@ pub fn is_throttled_login(reason: &str) -> bool {
 
 impl Context {
     fn new(login: &Arc<Login>) -> Self {
-        Self { login: login.clone(), last_error: Mutex::default() }
+        Self { login: login.clone(), created: SystemTime::now(), last_error: Mutex::default() }
     }
 
     pub fn lookup_timeout(&self) -> Duration {
@@ -91,6 +92,16 @@ impl Context {
         let last_error =
             lock(&self.last_error).as_ref().map(|(_, reason)| format!(" (last error: {reason})")).unwrap_or_default();
         format!("Kafka at {}{last_error}", self.login.servers())
+    }
+
+    /// Whether TLS has failed, and its files were renewed. librdkafka reads them only once.
+    fn has_old_certificates(&self) -> bool {
+        let config = self.login.consumer(&[]);
+        let files =
+            ["ca", "certificate", "key", "keystore"].into_iter().filter_map(|name| config.get(&format!("ssl.{name}.location")));
+        let mut times = files.filter_map(|file| std::fs::metadata(file).ok()?.modified().ok());
+        matches!(*lock(&self.last_error), Some((RDKafkaErrorCode::SSL, _)))
+            && times.any(|time| (self.created..=SystemTime::now()).contains(&time))
     }
 
     /// An error about `what`: TR-3202 if the user has to act, else with the code `transient`.
@@ -113,8 +124,17 @@ impl Context {
             Some(E::UnsupportedFeature | E::UnsupportedVersion) => {
                 "if the service does not support transactions, set 'sink.delivery-guarantee' = 'at-least-once'"
             }
+            _ if self.has_old_certificates() => {
+                let message = format!(
+                    "{} cannot be reached with the TLS files that the job has loaded, and they have changed",
+                    self.brokers()
+                );
+                return Diagnostic::new(Code::Certificates, message).hint("a new start loads them again").of_outage();
+            }
             _ if is_locked_out => "check 'properties.sasl.*' and 'properties.ssl.*'",
-            _ => return Diagnostic::new(transient, format!("{}: request for {what} failed: {error}", self.brokers())),
+            _ => {
+                return Diagnostic::new(transient, format!("{}: request for {what} failed: {error}", self.brokers())).of_outage();
+            }
         };
         Diagnostic::new(Code::BrokerRefuses, format!("{} rejected the request for {what}: {error}", self.brokers())).hint(hint)
     }
@@ -294,6 +314,17 @@ pub fn list<'a>(offsets: impl IntoIterator<Item = (&'a str, i32, Offset)>) -> Ka
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_broker_that_is_away_is_an_outage() {
+        let is_outage = |code| {
+            Context::new(&Arc::default()).explain(&KafkaError::Global(code), "topic 't'", Code::SinkUnavailable).is_outage()
+        };
+        assert_eq!(
+            [RDKafkaErrorCode::OperationTimedOut, RDKafkaErrorCode::TopicAuthorizationFailed].map(is_outage),
+            [true, false]
+        );
+    }
 
     #[test]
     fn a_throttled_login_is_retried_and_a_denied_one_is_not() {

@@ -14,12 +14,16 @@ pub const ON_UNKNOWN_COMMIT: &[&str] = &["fail", "send-again", "was-sent"];
 pub const REJECT_OR_SKIP: &[&str] = &["reject", "skip"];
 pub const FENCING: &str = "sink.fencing";
 pub const MISSING_TOPIC_TIMEOUT: &str = "scan.missing-topic-timeout";
+pub const SCAN_ACCEPT_LOSS: &str = "scan.accept-loss";
+pub const RESUME_OFFSETS: &str = "scan.resume-offsets";
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
 /// A job resumes from its checkpoint when these change.
 pub const RUNTIME_OPTIONS: &[&str] = &[
     "properties.*",
     "scan.on-data-loss",
+    SCAN_ACCEPT_LOSS,
+    RESUME_OFFSETS,
     MISSING_TOPIC_TIMEOUT,
     "scan.reader",
     "scan.topic-partition-discovery.interval",
@@ -56,6 +60,8 @@ macro_rules! with_common {
             option("scan.bounded.timestamp-millis", Integer, None, "Stop before the first record with this timestamp or a later one."),
             option("scan.topic-partition-discovery.interval", Duration, Some("5 min"), "How often a source looks for new topics that match `topic-pattern`. New partitions are found within seconds, and with a watermark so are new topics. 0 finds both only at startup."),
             option("scan.on-data-loss", Choice(ON_DATA_LOSS), Some("fail"), "What a source does when unread records were deleted, or tombstones may have been. `continue` counts them and resumes at the next available record."),
+            option(SCAN_ACCEPT_LOSS, Integer, None, "Lets a source go on after the losses that it finds at its next start, and no later ones. TR-3201 gives the value."),
+            option(RESUME_OFFSETS, Text, None, "Where a source goes on in a copy of its topic that has other offsets, such as `topic-id:ID,partition:0,offset:42;…`. TR-3201 gives the id."),
             option(MISSING_TOPIC_TIMEOUT, Duration, Some("1 min"), "How long the brokers may call a topic that a source has read unknown, as they do after a restart, before it counts as deleted."),
             option("scan.reader", Choice(READERS), Some("auto"), "What fetches records. `native` takes less CPU than `librdkafka`, and needs Kafka 3.1. `auto` uses it where it can, and otherwise librdkafka."),
             option("sink.delivery-guarantee", Choice(GUARANTEES), Some("at-least-once"), "`exactly-once` sends each checkpoint's rows in a transaction, and requires checkpoints. `none` behaves like `at-least-once`."),

@@ -1,7 +1,7 @@
 //! The connector's options.
 
 use tiderace_connect::connect::OptionType::{Bool, Choice, Duration, Integer, Text};
-use tiderace_connect::connect::{OptionSpec, OptionType, PARTIAL_COMMITS};
+use tiderace_connect::connect::{ACCEPT_LOSS, OptionSpec, OptionType, PARTIAL_COMMITS};
 
 pub(crate) const URL: &str = "url";
 pub(crate) const USERNAME: &str = "username";
@@ -53,6 +53,7 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
         "false",
         "Continue if Redis has lost rows or may evict them. Those keys are wrong until they change.",
     ),
+    optional(ACCEPT_LOSS, Integer, "", "Continue after one loss of rows. TR-3274 gives the value."),
     optional(REPLICAS, Integer, "0", "Keep rows until this many replicas have acknowledged them."),
     optional(RETRIES, Integer, "", "Maximum retries while the server is unavailable. Unlimited by default."),
     optional(

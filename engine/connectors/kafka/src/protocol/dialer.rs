@@ -75,7 +75,8 @@ impl Dialer {
     pub fn connect(&self, address: &Address) -> Result<Connection, Failure> {
         let socket = self.open_any(address)?;
         let stream = match &self.tls {
-            Some(tls) => Stream::Tls(tls.connect(&address.host, socket)?),
+            // Certificates are renewed. While their files are incomplete, the first ones serve.
+            Some(first) => Stream::Tls(Tls::new(&self.config).as_ref().unwrap_or(first).connect(&address.host, socket)?),
             None => Stream::Plain(socket),
         };
         let client_id = StrBytes::from_string(self.config.get("client.id").unwrap_or_default().to_owned());

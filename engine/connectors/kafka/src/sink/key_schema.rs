@@ -25,6 +25,7 @@ impl KeySchema {
         if let Some(folder) = &folder {
             files.extend(table_files::read(folder, FILE)?);
             files.extend(table_files::read_in_revisions(folder, FILE)?);
+            files.extend(table_files::read_in_other_tables(folder, FILE)?);
         }
         let earlier = files.iter().find_map(|text| text.strip_prefix(topic)?.strip_prefix(' ')?.parse().ok());
         Ok(Self { topic: topic.to_owned(), folder, earlier, stored: Mutex::default() })

@@ -56,5 +56,5 @@ fn identify(client: &Arc<Client>, session: &Session, topic: &str) -> Result<Targ
     let found = ffi::describe(client, &[topic.to_owned()], client.lookup_timeout()).map_err(failed)?.pop();
     let ffi::Topic { id, partitions, .. } = found.ok_or_else(|| unknown_topic(topic, &session.login))?;
     let server = client.consumer.client().fetch_cluster_id(REQUEST).unwrap_or_default();
-    Ok(TargetIdentity { id, server, partitions: partitions.max(1) })
+    Ok(TargetIdentity { id, server, storage: String::new(), partitions: partitions.max(1) })
 }

@@ -18,22 +18,20 @@ use super::scan::{Bound, Scan, Topics};
 use super::shared::{SharedState, Split, no_leader};
 use super::standby::{self, Extent, Stage, Standby};
 use super::surveyor::Surveyor;
-use super::{feed, mirror};
+use super::{audit, feed, mirror};
 use crate::client::{Client, Offsets, at_start, unknown_topic};
 use crate::connect::JobRun;
 use crate::connect::composite::SwitchPoint;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
 use crate::login::Login;
-use crate::options::Kind;
+use crate::options::{Kind, RESUME_OFFSETS};
 use crate::{internal, lock};
 
 /// How often topic ids, new partitions and end offsets are looked up.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
-
-const RECREATED_HINT: &str = "check the broker address, and restart the job: it resumes on a copy with the same records at the same offsets. To read another topic from its start, on top of what was read, set 'scan.on-data-loss' = 'continue'; records that both have then count twice";
 
 pub struct Assigner {
     scan: Arc<Scan>,
@@ -44,8 +42,8 @@ pub struct Assigner {
     splits: Vec<Arc<Split>>,
     /// Since when the broker hasn't listed a split, by its index.
     unlisted: HashMap<usize, Instant>,
-    /// The splits that count as deleted, and that the job has continued without.
-    missing: HashSet<usize>,
+    /// The splits whose losses the user has accepted for this start.
+    excused: HashSet<usize>,
     /// The splits whose end this run has seen.
     seen: HashSet<usize>,
     retentions: Retentions,
@@ -96,15 +94,20 @@ impl Assigner {
         let shared = Arc::new(SharedState::new(scan, &login, run, standby));
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && shared.stage() != Stage::Waiting);
         let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| scan.partitions(&checkpoints.positions))?;
+        restored.map_or(Ok(()), |_| shared.key_order.resume())?;
+        let excused = (0..partitions.len()).filter(|at| partitions[*at].accepted_loss < scan.accepted_loss).collect();
+        let split = |position: PartitionOffset| {
+            Split::new(PartitionOffset { accepted_loss: position.accepted_loss.max(scan.accepted_loss), ..position }, 0, 0)
+        };
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
             login,
             run: run.clone(),
             shared: shared.clone(),
-            splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
+            splits: partitions.into_iter().map(split).collect(),
             unlisted: HashMap::new(),
-            missing: HashSet::new(),
+            excused,
             seen: HashSet::new(),
             retentions: Retentions::default(),
             probe: None,
@@ -205,6 +208,9 @@ impl Assigner {
         let (before, mut has_jumped) = (self.splits.len(), false);
         for at in 0..before {
             has_jumped |= self.check(at, &listing, refresh)?;
+        }
+        if refresh == Refresh::Restore {
+            self.excused.iter().for_each(|at| self.splits[*at].is_excused.store(true, Relaxed));
         }
         if has_jumped {
             // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
@@ -308,6 +314,12 @@ impl Assigner {
             if let Some((_, position)) = splits.iter().find(|(_, position)| listing.leaderless.contains(&position.key())) {
                 return Err(no_leader(topic, position.partition));
             }
+            if self.scan.resume_offsets.keys().any(|(id, _)| *id == listing.topics[topic].id) {
+                for (at, position) in splits {
+                    self.splits[at] = Split::new(self.given_offset(position, listing)?, 0, 0);
+                }
+                continue;
+            }
             let reaches =
                 |position: &PartitionOffset| listing.highs.get(&position.key()).is_some_and(|high| *high >= position.offset);
             let is_retained =
@@ -327,16 +339,44 @@ impl Assigner {
                 );
                 for (at, position) in splits {
                     self.splits[at] =
-                        Split::new(PartitionOffset { topic_id: listing.topics[topic].id.clone(), ..position }, 0, 0);
+                        Split::new(PartitionOffset { topic_id: listing.topics[topic].id.clone(), epoch: None, ..position }, 0, 0);
                 }
             }
         }
         Ok(())
     }
 
+    /// The position that [`RESUME_OFFSETS`] gives in the topic that has replaced that of `old`.
+    fn given_offset(&self, old: PartitionOffset, listing: &Listing) -> Result<PartitionOffset> {
+        let (topic_id, name) = (listing.topics[&old.topic].id.clone(), old.name());
+        let invalid = |what: &str| Diagnostic::new(Code::InvalidOption, format!("'{RESUME_OFFSETS}' {what}"));
+        let given = self.scan.resume_offsets.get(&(topic_id.clone(), old.partition));
+        let offset = *given.ok_or_else(|| invalid(&format!("has no offset for partition {name}")))?;
+        let (low, high) = (listing.lows.get(&old.key()), listing.highs.get(&old.key()));
+        if !low.zip(high).is_some_and(|(low, high)| (*low..=*high).contains(&offset)) {
+            return Err(invalid(&format!("has offset {offset} for partition {name}, which the topic does not have")));
+        }
+        if old.end.is_some() {
+            return Err(invalid("cannot be combined with 'scan.bounded.mode'"));
+        }
+        tracing::info!(table = self.scan.table, "partition {name} is in a new topic; resuming at the given offset {offset}");
+        Ok(PartitionOffset { topic_id, offset, last: None, epoch: None, ..old })
+    }
+
+    fn recreated_hint(&self, position: &PartitionOffset, topic: &Topic) -> String {
+        format!(
+            "check the broker address, and restart the job: it resumes on a copy with the same records at the same offsets. If the \
+             copy has other offsets, give the next one of each partition in '{RESUME_OFFSETS}', as 'topic-id:{},partition:{},offset:N;…'. \
+             To read another topic from its start, on top of what was read, set {}; records that both have then count twice",
+            topic.id,
+            position.partition,
+            self.shared.consent(position)
+        )
+    }
+
     /// Waits for a partition that the brokers don't list, and then goes on without it. Returns whether its split was replaced.
     fn miss(&mut self, at: usize, position: PartitionOffset) -> Result<bool> {
-        if position.topic_id == DELETED || self.missing.contains(&at) {
+        if position.topic_id == DELETED || position.is_missing {
             return Ok(false);
         }
         if self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < self.scan.missing_topic_timeout {
@@ -344,25 +384,29 @@ impl Assigner {
         }
         let unread = self.splits[at].high.load(Relaxed) - position.offset;
         // The topics of a pattern come and go. While the job was stopped, one may have had more records.
-        // A job that accepts losses keeps its offset, in case the topic comes back.
-        let may_forget = matches!(self.scan.topics, Topics::Pattern(_)) && !self.scan.continues_after_loss;
-        let is_done = may_forget && self.seen.contains(&at) && unread <= 0;
-        if is_done {
+        let was_seen = self.seen.contains(&at);
+        if matches!(self.scan.topics, Topics::Pattern(_)) && was_seen && unread <= 0 {
             tracing::info!(
                 table = self.scan.table,
                 "partition {} was deleted after it had been read to its end",
                 position.name()
             );
         } else {
-            self.shared.lose(&position, "the partition no longer exists", unread)?;
+            self.shared.lose(&position, "the partition no longer exists", unread, self.excused.contains(&at) && !was_seen)?;
         }
         self.unlisted.remove(&at);
         // If it comes back, only its id can show that the offset still applies.
-        let position = if is_done || position.topic_id.is_empty() || position.end.is_some() {
-            PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, last: None, ..position }
+        let position = if position.topic_id.is_empty() || position.end.is_some() {
+            PartitionOffset {
+                topic_id: DELETED.to_owned(),
+                end: position.end.map(|_| 0),
+                offset: 0,
+                last: None,
+                epoch: None,
+                ..position
+            }
         } else {
-            self.missing.insert(at);
-            position
+            PartitionOffset { is_missing: true, ..position }
         };
         self.splits[at] = Split::new(position, 0, 0);
         Ok(true)
@@ -391,49 +435,59 @@ impl Assigner {
             return self.miss(at, position);
         };
         self.unlisted.remove(&at);
-        self.seen.insert(at);
-        let is_back = self.missing.remove(&at);
+        let is_first_look = self.seen.insert(at) || refresh == Refresh::Restore;
+        let (is_back, position) = (position.is_missing, PartitionOffset { is_missing: false, ..position });
         let is_recreated = position.topic_id == DELETED || has_other_id(&position, topic);
+        let is_excused_at_start = self.excused.contains(&at) && is_first_look;
         // While the job runs, records below the first offset may have been fetched in time.
         let offset = if is_recreated {
             let what = "the topic was recreated, or this is a different cluster";
-            let lost = self.shared.lose(&position, what, split.high.load(Relaxed) - position.offset);
-            lost.map_err(|error| error.hint(RECREATED_HINT))?;
+            let lost = self.shared.lose(&position, what, split.high.load(Relaxed) - position.offset, is_excused_at_start);
+            lost.map_err(|error| error.hint(self.recreated_hint(&position, topic)))?;
             low
-        } else if is_out_of_range && split.is_rewritten.load(Relaxed) {
-            self.shared.lose(&position, "the last record that was read has changed: the log was truncated or recreated", 0)?;
-            position.offset.min(high).max(low)
-        } else if is_out_of_range
-            && position.last.is_some_and(|last| last.offset < low)
-            && (low..=high).contains(&position.offset)
-        {
-            // Only the record to compare with has expired.
-            position.offset
-        } else if is_out_of_range || refresh == Refresh::Restore && position.offset < low {
-            self.within(&position, low, high)?
+        } else if is_out_of_range && position.offset >= low {
+            let end = position.offset.min(high);
+            let divergence = audit::divergence(&self.shared, &position, low.min(end)..end)?;
+            let is_rewritten = split.is_rewritten.load(Relaxed);
+            let what = match position.offset - divergence {
+                0 if is_rewritten => {
+                    Some("the last record that was read has changed: the log was truncated or recreated".to_owned())
+                }
+                // Only the record to compare with has expired.
+                0 if position.last.is_some_and(|last| last.offset < low) => None,
+                _ if divergence == high => {
+                    Some(format!("it ends at {high}: the log was truncated, or never reached that offset"))
+                }
+                _ => Some(format!("the log was truncated or recreated, and has other records from offset {divergence} on")),
+            };
+            // After a restart, a job finds the truncation before it reads anything.
+            let is_excused = split.is_excused.load(Relaxed) && position.offset == split.start.offset;
+            what.map_or(Ok(()), |what| self.shared.lose(&position, &what, 0, is_excused))?;
+            divergence
+        } else if is_out_of_range || (refresh == Refresh::Restore || is_back) && position.offset < low {
+            self.within(&position, low, is_excused_at_start || split.excuses(position.offset))?
         } else {
             split.high.store(high, Relaxed);
-            if refresh == Refresh::Restore {
+            if refresh == Refresh::Restore || is_back {
                 let last = position.last.filter(|last| last.offset >= low && position.offset <= high);
                 self.splits[at] = Split::new(PartitionOffset { last, ..position }, low, high);
             }
             return Ok(is_back);
         };
         let end = position.end.map(|end| end.min(high));
-        self.splits[at] =
-            Split::new(PartitionOffset { topic_id: topic.id.clone(), offset, end, last: None, ..position }, low, high);
+        self.splits[at] = Split::new(
+            PartitionOffset { topic_id: topic.id.clone(), offset, end, last: None, epoch: None, ..position },
+            low,
+            high,
+        );
         Ok(true)
     }
 
-    /// Where to resume in place of an offset that the broker doesn't have.
-    fn within(&self, position: &PartitionOffset, low: i64, high: i64) -> Result<i64> {
+    /// Where to resume in place of an offset that has expired.
+    fn within(&self, position: &PartitionOffset, low: i64, is_excused: bool) -> Result<i64> {
         let gone = low - position.offset;
-        let what = if gone > 0 {
-            format!("it now starts at offset {low}, so {gone} records are lost")
-        } else {
-            format!("it ends at {high}: the log was truncated, or never reached that offset")
-        };
-        self.shared.lose(position, &what, gone).map(|()| position.offset.min(high).max(low))
+        let what = format!("it now starts at offset {low}, so {gone} records are lost");
+        self.shared.lose(position, &what, gone, is_excused).map(|()| low)
     }
 
     fn new_splits(&self, listing: &Listing, refresh: Refresh) -> Result<Vec<Arc<Split>>> {
@@ -493,9 +547,12 @@ impl Assigner {
                 is_empty: false,
                 last: None,
                 caught_up: None,
+                epoch: None,
+                is_missing: false,
+                accepted_loss: self.scan.accepted_loss,
             };
             if offset < low {
-                position.offset = self.within(&position, low, high)?;
+                position.offset = self.within(&position, low, self.scan.accepted_loss > 0)?;
             }
             splits.push(Split::new(position, low, high));
         }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use rdkafka::Offset;
 use rdkafka::consumer::Consumer;
-use rdkafka::error::{KafkaResult, RDKafkaErrorCode};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 
 use super::offset::PartitionOffset;
 use super::shared::SharedState;
 use crate::client::{Client, list};
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::ffi::{Queue, Step};
 
 /// How long one step waits for the broker.
@@ -90,6 +90,22 @@ impl Auditor {
     }
 }
 
+/// Where a log that was truncated and has grown again differs from what the job has read, among `offsets`: after its last record
+/// that is no newer than the leader epoch of the job's.
+pub fn divergence(shared: &SharedState, of: &PartitionOffset, mut offsets: Range<i64>) -> Result<i64> {
+    let Some(epoch) = of.epoch else { return Ok(offsets.end) };
+    let client = connect(shared)?;
+    let failed = |error| client.context().explain(&error, &format!("partition {}", of.name()), Code::SourceUnavailable);
+    while !offsets.is_empty() {
+        let middle = offsets.start + (offsets.end - offsets.start) / 2;
+        match Reading::start(&client, of, middle).and_then(|reading| reading.first_record()).map_err(failed)? {
+            Some((offset, found)) if found <= epoch => offsets.start = offsets.end.min(offset + 1),
+            _ => offsets.end = middle,
+        }
+    }
+    Ok(offsets.end)
+}
+
 fn connect(shared: &SharedState) -> Result<Arc<Client>> {
     let mut config = shared.login.consumer(&[("fetch.max.bytes", "1048576"), ("fetch.queue.backoff.ms", "5")]);
     for (name, value) in [
@@ -112,6 +128,18 @@ impl Reading {
         queue.attach(&of.topic, of.partition)?;
         client.consumer.incremental_assign(&list([(of.topic.as_str(), of.partition, Offset::Offset(offset))])?)?;
         Ok(Self { queue, topic: of.topic.clone(), partition: of.partition, heard: Instant::now() })
+    }
+
+    /// The offset and leader epoch of the first record; `None` if there is none.
+    fn first_record(&self) -> KafkaResult<Option<(i64, i32)>> {
+        while self.heard.elapsed() < self.queue.client().lookup_timeout() {
+            match self.queue.take(1, WAIT).first().map(|message| (message.error(), message)) {
+                Some((None, message)) => return Ok(Some((message.offset(), message.leader_epoch()))),
+                Some((Some(RDKafkaErrorCode::PartitionEOF), _)) => return Ok(None),
+                _ => {}
+            }
+        }
+        Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut))
     }
 
     /// `None` if the time is up.

@@ -9,7 +9,6 @@ pub const POLL_BYTES: usize = 1 << 20;
 /// The parts of a record to keep besides its key and value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
-    pub leader_epoch: bool,
     pub headers: bool,
 }
 
@@ -93,15 +92,15 @@ impl Fetched {
         self.bytes.len() + size_of_val(self.heads.as_slice())
     }
 
-    /// Removes the first `count` records, and identifies the last of them.
-    pub fn skip(&mut self, count: usize) -> Option<Fingerprint> {
+    /// Removes the first `count` records, and returns the fingerprint and leader epoch of the last of them.
+    pub fn skip(&mut self, count: usize) -> Option<(Fingerprint, i32)> {
         let (last, last_bytes) = self.heads[count.checked_sub(1)?];
         let bytes: usize = self.heads.drain(..count).map(|(_, bytes)| bytes).sum();
         let mut own = &self.bytes[bytes - last_bytes..bytes];
         let (_key, value) = (frame::take(&mut own), frame::take(&mut own).flatten());
         let fingerprint = Fingerprint::new(last.offset, last.time_ms, value);
         self.bytes.drain(..bytes);
-        Some(fingerprint)
+        Some((fingerprint, last.leader_epoch))
     }
 }
 

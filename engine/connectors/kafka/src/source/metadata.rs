@@ -42,7 +42,6 @@ impl Metadata {
             ("headers", Map(..), Some(entry)) | ("header-list", List(_), Some(entry)) => Self::Headers(entry.clone()),
             _ => return Err(wrong_metadata(field, key)),
         };
-        wanted.leader_epoch |= matches!(metadata, Self::LeaderEpoch);
         wanted.headers |= matches!(metadata, Self::Headers(_));
         Ok(metadata)
     }

@@ -9,6 +9,7 @@ mod gate;
 mod group;
 mod handover;
 mod intake;
+mod key_order;
 mod metadata;
 mod mirror;
 mod offset;

@@ -8,7 +8,7 @@ use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 
 pub const LAYOUT: u32 = 1;
-/// In place of the topic id: the partition was deleted and the job continued. It is read from its start if it comes back.
+/// In place of the topic id: the partition was deleted, the job continued, and its offset means nothing. It is read from its start if it comes back.
 pub const DELETED: &str = "deleted";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,6 +31,20 @@ pub struct PartitionOffset {
     /// Only for a table with deletes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caught_up: Option<CaughtUp>,
+    /// The leader epoch of the last record that was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<i32>,
+    /// The brokers no longer list the partition, and the job has gone on without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
+    /// The highest value of `scan.accept-loss` that a start has used.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub accepted_loss: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Identifies a record.

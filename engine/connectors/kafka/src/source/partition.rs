@@ -155,7 +155,7 @@ impl Partition {
     }
 
     pub fn is_over(&self) -> bool {
-        self.split.start.ends_at(self.offset()) || self.split.start.topic_id == DELETED
+        self.split.start.ends_at(self.offset()) || self.split.start.topic_id == DELETED || self.split.start.is_missing
     }
 
     pub fn has_unread(&self) -> bool {

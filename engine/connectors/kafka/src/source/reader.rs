@@ -43,7 +43,7 @@ const NO_PARTITION: SplitId = SplitId(u32::MAX);
 /// A placeholder that holds the watermark while it is unknown which partitions have records.
 const UNSURVEYED: SplitId = SplitId(u32::MAX - 1);
 
-const TOMBSTONES_HINT: &str = "set 'scan.on-data-loss' = 'continue' to resume, though deleted or replaced rows may remain; for exact results, empty the job's targets and start with a new checkpoint directory, which recomputes them from what the topics still have if it reads that within their delete.retention.ms";
+const TOMBSTONES_HINT: &str = "to resume, though deleted or replaced rows may remain; for exact results, empty the job's targets and start with a new checkpoint directory, which recomputes them from what the topics still have if it reads that within their delete.retention.ms";
 
 pub struct Reader {
     shared: Arc<SharedState>,
@@ -71,6 +71,8 @@ pub struct Reader {
     held: Vec<SplitId>,
     open_splits: usize,
     has_no_partition: bool,
+    /// Whether this worker reads more than one partition.
+    has_other_partitions: bool,
     /// `None` if records needn't wait for surveys.
     gate: Option<Gate>,
     /// Records were delivered without a survey, and the gate hasn't opened since.
@@ -135,6 +137,7 @@ impl Reader {
             held: Vec::new(),
             open_splits: 0,
             has_no_partition: false,
+            has_other_partitions: false,
             reported_times: Vec::new(),
             spares: Spares::default(),
             fetch_error: None,
@@ -158,6 +161,7 @@ impl Reader {
         if self.feed.is_none() {
             self.feed = Some((feed::open(&self.shared, &client, &self.wakeup, self.wanted)?, client));
         }
+        self.has_other_partitions = assignment.splits.len() > 1;
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
             let number = split.start.number();
@@ -334,7 +338,8 @@ impl Reader {
                 Finding::Complete => {}
                 Finding::Missing(offset, reason) => {
                     let position = PartitionOffset { offset, ..partition.split.start.clone() };
-                    self.shared.lose(&position, &reason, 0).map_err(|error| error.hint(TOMBSTONES_HINT))?;
+                    let lost = self.shared.lose(&position, &reason, 0, partition.split.excuses(offset));
+                    lost.map_err(|error| error.hint(format!("set {} {TOMBSTONES_HINT}", self.shared.consent(&position))))?;
                     partition.split.tombstones.accept_loss(now_ms());
                     partition.gaps.clear();
                 }
@@ -370,13 +375,19 @@ impl Reader {
             .map(|one| Run { split: one.id, position: &one.split.start, records: &one.records, end: one.deliverable })
             .collect();
         let numbers: Vec<u64> = runs.iter().map(|run| run.position.number()).collect();
+        if self.has_other_partitions {
+            self.shared.key_order.check(&runs)?;
+        }
         let progress = self.maker.make(&runs, out)?;
         self.shared.tombstones.fetch_add(progress.tombstones, Relaxed);
         self.has_delivered = progress.taken.iter().any(|taken| *taken > 0);
         for (number, taken) in numbers.into_iter().zip(progress.taken) {
-            self.partitions
-                .entry(number)
-                .and_modify(|partition| partition.last = partition.records.skip(taken).or(partition.last));
+            if let Some(partition) = self.partitions.get_mut(&number)
+                && let Some((last, epoch)) = partition.records.skip(taken)
+            {
+                partition.last = Some(last);
+                partition.split.epoch.store(epoch, Relaxed);
+            }
         }
         Ok(progress.waits_for)
     }
@@ -517,6 +528,7 @@ impl SourceReader for Reader {
                 is_empty: partition.history == History::Empty,
                 last: partition.last,
                 caught_up: partition.caught_up,
+                epoch: partition.split.last_epoch(),
                 ..partition.split.start.clone()
             };
             changed.push((number, serde_json::json!(position)));

@@ -151,7 +151,7 @@ impl RowMaker {
     }
 
     pub fn wanted(&self) -> Wanted {
-        Wanted { headers: self.plan.wanted.headers || self.reads_schema_headers, ..self.plan.wanted }
+        Wanted { headers: self.plan.wanted.headers || self.reads_schema_headers }
     }
 
     /// A batch without rows, which tells the runtime that a split's records are later than all that were delivered.

@@ -11,7 +11,9 @@ use super::offset::{self, PartitionOffset};
 use crate::client::Client;
 use crate::connect::{Options, Position, TableSpec, UPSERT_KEY};
 use crate::error::Result;
-use crate::options::{self, END_MODES, Kind, MISSING_TOPIC_TIMEOUT, ON_DATA_LOSS, READERS, START_MODES};
+use crate::options::{
+    self, END_MODES, Kind, MISSING_TOPIC_TIMEOUT, ON_DATA_LOSS, READERS, RESUME_OFFSETS, SCAN_ACCEPT_LOSS, START_MODES,
+};
 
 #[derive(Debug)]
 pub enum Topics {
@@ -82,6 +84,10 @@ pub struct Scan {
     /// How often new topics are looked for. `None`: new topics and partitions are found only at startup.
     pub discovery: Option<Duration>,
     pub continues_after_loss: bool,
+    /// The value of [`SCAN_ACCEPT_LOSS`]. It applies to a partition whose position has a lower one.
+    pub accepted_loss: u64,
+    /// By topic id and partition.
+    pub resume_offsets: BTreeMap<(String, i32), i64>,
     /// How long the brokers may call a topic unknown before it counts as deleted.
     pub missing_topic_timeout: Duration,
     pub reader: ReaderChoice,
@@ -126,6 +132,14 @@ impl Scan {
             reset: options.choice("properties.auto.offset.reset", &["earliest", "latest", "none"])?,
             discovery: (end.is_none() && !discovery.is_zero()).then_some(discovery),
             continues_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
+            accepted_loss: options.integer(SCAN_ACCEPT_LOSS)?.unwrap_or(0),
+            resume_offsets: options
+                .parsed(
+                    RESUME_OFFSETS,
+                    "of the form 'topic-id:ID,partition:0,offset:42;topic-id:ID,partition:1,offset:300'",
+                    resume_offsets,
+                )?
+                .unwrap_or_default(),
             missing_topic_timeout: options::duration(options, MISSING_TOPIC_TIMEOUT)?.unwrap_or(Duration::from_secs(60)),
             reader: match options.choice("scan.reader", READERS)? {
                 Some("native") => ReaderChoice::Native,
@@ -172,6 +186,14 @@ fn offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
         let partition: i32 = partition.trim().strip_prefix("partition:")?.parse().ok()?;
         let offset: i64 = offset.trim().strip_prefix("offset:")?.parse().ok()?;
         (partition >= 0 && offset >= 0).then_some((partition, offset))
+    };
+    text.trim_end_matches(';').split(';').map(one).collect()
+}
+
+fn resume_offsets(text: &str) -> Option<BTreeMap<(String, i32), i64>> {
+    let one = |entry: &str| {
+        let (id, rest) = entry.trim().strip_prefix("topic-id:")?.split_once(',')?;
+        offsets(rest)?.pop_first().map(|(partition, offset)| ((id.to_owned(), partition), offset))
     };
     text.trim_end_matches(';').split(';').map(one).collect()
 }

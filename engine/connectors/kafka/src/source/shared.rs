@@ -1,11 +1,12 @@
 //! What the assigner, the surveyor and the readers of one table share on a worker.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 
 use super::compaction::Tombstones;
 use super::group::Group;
+use super::key_order::KeyOrder;
 use super::offset::PartitionOffset;
 use super::scan::Scan;
 use super::standby::{Stage, Standby};
@@ -15,6 +16,7 @@ use crate::connect::{ConnectorStatus, JobRun};
 use crate::error::{Code, Diagnostic, Result};
 use crate::lock;
 use crate::login::Login;
+use crate::options::SCAN_ACCEPT_LOSS;
 
 /// A core's parked records take a quarter of its share of the table's memory, between these bounds.
 const PARKED_BYTES: (usize, usize) = (1 << 20, 8 << 20);
@@ -34,6 +36,10 @@ pub struct Split {
     pub first_high: i64,
     /// The reader's next offset.
     pub offset: AtomicI64,
+    /// The leader epoch of the reader's last record; negative if unknown.
+    pub epoch: AtomicI32,
+    /// `scan.accept-loss` covers the records that existed at the start of this run.
+    pub is_excused: AtomicBool,
     /// The broker doesn't have that offset.
     pub is_out_of_range: AtomicBool,
     /// The broker has a different record in place of the last one that was read. Implies `is_out_of_range`.
@@ -53,6 +59,8 @@ impl Split {
             first_high: high,
             is_rewritten: false.into(),
             offset: start.offset.into(),
+            epoch: start.epoch.unwrap_or(-1).into(),
+            is_excused: false.into(),
             is_out_of_range: false.into(),
             high: high.into(),
             start,
@@ -62,7 +70,16 @@ impl Split {
     pub fn position(&self) -> PartitionOffset {
         let offset = self.offset.load(Relaxed);
         let last = self.start.last.filter(|_| offset == self.start.offset);
-        PartitionOffset { offset, last, caught_up: self.tombstones.caught_up(), ..self.start.clone() }
+        PartitionOffset { offset, last, caught_up: self.tombstones.caught_up(), epoch: self.last_epoch(), ..self.start.clone() }
+    }
+
+    pub fn last_epoch(&self) -> Option<i32> {
+        Some(self.epoch.load(Relaxed)).filter(|epoch| *epoch >= 0)
+    }
+
+    /// Whether the user has accepted the loss of the record at `offset`.
+    pub fn excuses(&self, offset: i64) -> bool {
+        self.is_excused.load(Relaxed) && offset < self.first_high
     }
 
     pub fn is_finished(&self) -> bool {
@@ -100,6 +117,7 @@ pub struct SharedState {
     pub waits: Mutex<Vec<Option<String>>>,
     pub tombstones: AtomicU64,
     pub surveys: Surveys,
+    pub key_order: KeyOrder,
     pub group: Group,
     /// Set if the table continues a history.
     pub standby: Option<Standby>,
@@ -132,6 +150,7 @@ impl SharedState {
             waits: Mutex::new(vec![None; cores]),
             tombstones: 0.into(),
             surveys,
+            key_order: KeyOrder::new(scan, run),
             group: Group::new(scan, run),
             standby,
             wants_discovery: false.into(),
@@ -164,11 +183,19 @@ impl SharedState {
         self.generation.fetch_add(1, Relaxed);
     }
 
-    /// Fails, unless the table continues after a loss.
-    pub fn lose(&self, position: &PartitionOffset, what: &str, records: i64) -> Result<()> {
+    /// The option that accepts a loss at `position`.
+    pub fn consent(&self, position: &PartitionOffset) -> String {
+        format!("'{SCAN_ACCEPT_LOSS}' = '{}'", position.accepted_loss.max(self.scan.accepted_loss) + 1)
+    }
+
+    /// Fails, unless the user has accepted this loss or all.
+    pub fn lose(&self, position: &PartitionOffset, what: &str, records: i64, is_excused: bool) -> Result<()> {
         let message = format!("cannot read partition {} from offset {}: {what}", position.name(), position.offset);
-        if !self.scan.continues_after_loss {
-            let hint = "check the broker address and the topic's retention; to continue without the lost records, set 'scan.on-data-loss' = 'continue'";
+        if !self.scan.continues_after_loss && !is_excused {
+            let consent = self.consent(position);
+            let hint = format!(
+                "check the broker address and the topic's retention; to continue without the lost records, set {consent}"
+            );
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
         }
         tracing::warn!(table = self.scan.table, code = %Code::RecordsGone, "{message}");
@@ -221,4 +248,5 @@ impl SharedState {
 pub fn no_leader(topic: &str, partition: i32) -> Diagnostic {
     Diagnostic::new(Code::SourceUnavailable, format!("partition {topic}/{partition} has no leader"))
         .hint("start a broker that has a replica of the partition")
+        .of_outage()
 }

@@ -117,6 +117,11 @@ impl Broker {
         text(Some(&output.stdout))
     }
 
+    /// The file with the first records of the topic's partition 0.
+    pub fn first_segment(&self, topic: &str) -> PathBuf {
+        self.home.join(format!("kafka/data/{topic}-0/{:020}.log", 0))
+    }
+
     pub fn config(&self) -> ClientConfig {
         config(self.port)
     }

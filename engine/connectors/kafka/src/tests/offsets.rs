@@ -195,7 +195,7 @@ fn a_tombstone_that_may_be_gone_stops_the_job_until_that_is_accepted() {
     });
     let error = run(kept(&sql(&[]), directory.path())).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("delete.retention.ms is 1"), "{error}");
-    let option = "'scan.on-data-loss' = 'continue'";
+    let option = "'scan.accept-loss' = '1'";
     assert!(error.hint.unwrap().contains(option));
     let pipeline = kept(&sql(&[option]), directory.path()).start().unwrap();
     until(|| view(&pipeline) == ["1", "2", "3"]);

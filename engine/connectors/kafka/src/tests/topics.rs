@@ -8,7 +8,7 @@ use super::exactly_once::{EARLIEST, ONCE};
 use super::fencing::{await_coordinators, row};
 use super::reading::TOTALS;
 use super::*;
-use crate::error::Code;
+use crate::error::{Code, Diagnostic};
 
 fn delete(broker: &Broker, topic: &str) {
     done(broker.admin.delete_topics(&[topic], &AdminOptions::new())).unwrap();
@@ -66,6 +66,102 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
     delete(broker, topic);
     create(7, 1000);
     read_until("7 21");
+
+    // A copy with two more records at its start.
+    delete(broker, topic);
+    create(10, 3000);
+    let hint = run(kept(&sql, directory.path())).unwrap_err().hint.unwrap();
+    let id = hint.split_once("'topic-id:").unwrap().1.split_once(',').unwrap().0;
+    let given = |offsets: &str| {
+        let option = format!("'scan.resume-offsets' = 'topic-id:{id},partition:0,offset:9{offsets}'");
+        kept(&(broker.table("t (n BIGINT)", topic, &[&option]) + TOTALS), directory.path())
+    };
+    assert!(run(given("")).unwrap_err().message.contains("no offset for partition mirrored/1"));
+    for _ in 0..2 {
+        let pipeline = given(&format!(";topic-id:{id},partition:1,offset:0")).start().unwrap();
+        until(|| view(&pipeline) == ["8 30"] && status(&pipeline, "t").behind == Some(0));
+        pipeline.stop().unwrap();
+    }
+}
+
+/// The option that the hint of a TR-3201 gives.
+fn consent(error: &Diagnostic) -> String {
+    assert_eq!(error.code, Code::RecordsGone, "{error}");
+    error.hint.as_ref().unwrap().rsplit_once("set ").unwrap().1.split_inclusive('\'').take(4).collect()
+}
+
+#[test]
+fn consent_to_one_loss_does_not_cover_the_next() {
+    let (broker, directory, topic) = (&*SHARED, tempfile::tempdir().unwrap(), "lost-twice");
+    let job = |options: &[&str]| kept(&(broker.table("t (n BIGINT)", topic, options) + TOTALS), directory.path());
+    let mut options = vec![EARLIEST.to_owned()];
+    for expected in ["4 6", "8 12", "12 18"] {
+        broker.topic(topic, 2);
+        broker.send_numbers(topic, 2, 0..4);
+        if expected != "4 6" {
+            let error = run(job(&Vec::from_iter(options.iter().map(String::as_str)))).unwrap_err();
+            options = vec![EARLIEST.to_owned(), consent(&error)];
+        }
+        let pipeline = job(&Vec::from_iter(options.iter().map(String::as_str))).start().unwrap();
+        until(|| view(&pipeline) == [expected]);
+        pipeline.stop().unwrap();
+        delete(broker, topic);
+    }
+}
+
+#[test]
+fn a_log_that_was_truncated_and_has_grown_is_read_from_where_it_differs() {
+    let (broker, topic) = (Broker::start(), "diverged");
+    broker.topic(topic, 1);
+    broker.send_numbers(topic, 1, 0..5);
+    let segment = broker.first_segment(topic);
+    let length = segment.metadata().unwrap().len();
+    broker.send_numbers(topic, 1, 5..10);
+    let jobs = ["'scan.reader' = 'native'", "'scan.reader' = 'librdkafka'"].map(|reader| (reader, tempfile::tempdir().unwrap()));
+    let job = |options: &[&str], directory| kept(&(broker.table("t (n BIGINT)", topic, options) + TOTALS), directory);
+    for (reader, directory) in &jobs {
+        let pipeline = job(&[EARLIEST, reader], directory.path()).start().unwrap();
+        until(|| view(&pipeline) == ["10 45"]);
+        pipeline.stop().unwrap();
+    }
+    // As a replica that was behind and becomes the leader.
+    broker.script("kill");
+    std::fs::File::options().write(true).open(segment).unwrap().set_len(length).unwrap();
+    broker.script("start");
+    broker.send_numbers(topic, 1, 100..110);
+    for (reader, directory) in &jobs {
+        let error = run(job(&[EARLIEST, reader], directory.path())).unwrap_err();
+        assert!(error.message.contains("other records from offset 5 on"), "{error}");
+        let pipeline = job(&[EARLIEST, reader, &consent(&error)], directory.path()).start().unwrap();
+        until(|| view(&pipeline) == ["20 1090"]);
+    }
+}
+
+#[test]
+fn upserts_of_one_key_in_two_partitions_stop_the_job_if_the_older_comes_last() {
+    let (broker, directory, topic) = (&*SHARED, tempfile::tempdir().unwrap(), "moved-keys");
+    broker.topic(topic, 2);
+    let write = |partition, time_ms, k: i64, n: i64| {
+        let (producer, key, value) = (broker.producer(), format!("{{\"k\":{k}}}"), format!("{{\"k\":{k},\"n\":{n}}}"));
+        producer.send(BaseRecord::to(topic).partition(partition).timestamp(time_ms).key(&key).payload(&value)).unwrap();
+        producer.flush(TEST_TIMEOUT).unwrap();
+    };
+    let table = |options: &[&str]| broker.table("t (k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)", topic, options);
+    let job = |options: &[&str]| kept(&(table(options) + TOTALS), directory.path()).cores(2);
+    let pipeline = job(&[]).start().unwrap();
+    for (partition, time_ms, n) in [(0, 1000, 1), (1, 3000, 3)] {
+        write(partition, time_ms, 1, n);
+        until(|| view(&pipeline) == [format!("1 {n}")]);
+    }
+    let checkpoints = || pipeline.job().checkpoint_stats().map_or(0, |stats| stats.completed);
+    let before = checkpoints();
+    until(|| checkpoints() >= before + 2);
+    write(0, 2000, 1, 2);
+    until(|| pipeline.job().is_settled());
+    assert!(pipeline.wait().unwrap_err().message.contains("more than one partition"));
+    drop(pipeline);
+    let pipeline = job(&[&consent(&run(job(&[])).unwrap_err())]).start().unwrap();
+    until(|| view(&pipeline) == ["1 2"]);
 }
 
 #[test]
@@ -175,5 +271,49 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
         let accepting = [option, &consent, "'sink.on-unknown-commit' = 'send-again'"];
         write(&accepting, 2);
         assert_ne!(refused_after_deletion(&accepting), consent);
+    }
+}
+
+/// After each event the topic has the batch answer. A topic that was created again comes last, and stops the job.
+#[test]
+fn random_events_around_topics_give_the_right_rows_or_an_error() {
+    let broker = &*SHARED;
+    await_coordinators(broker);
+    for (mut seed, (name, option)) in (1_u64..).zip(DELIVERIES) {
+        let mut below = |limit: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) % limit
+        };
+        let (topics, directory) = ([format!("world-{name}-in"), format!("world-{name}")], tempfile::tempdir().unwrap());
+        topics.iter().for_each(|topic| broker.topic(topic, 1));
+        let (mut partitions, mut sink) = ([1, 1], "o".to_owned());
+        let job = |sink: &str, cores| {
+            let sql = counting(broker, &topics[1], &[option]).replace("TABLE o ", &format!("TABLE {sink} "));
+            kept(&sql.replace("INTO o ", &format!("INTO {sink} ")), directory.path()).cores(cores)
+        };
+        for count in 1..=tiderace_testing::rounds(4_i64, 16) {
+            let (event, pipeline) = (below(4) as usize, job(&sink, 1 + below(2) as usize).start().unwrap());
+            if let Some(partitions) = partitions.get_mut(event) {
+                *partitions += 1;
+                let more = NewPartitions::new(&topics[event], *partitions);
+                done(broker.admin.create_partitions([&more], &AdminOptions::new())).unwrap();
+            }
+            broker.send_numbers(&topics[0], partitions[0] as i64, 0..8);
+            until(|| {
+                assert!(!pipeline.is_finished(), "{name}, round {count}: {:?}", pipeline.wait().err());
+                broker.latest(&topics[1], 1) == sorted((0..8).map(|k| row(k, count)))
+            });
+            if event == 2 {
+                pipeline.abort();
+                drop(pipeline.wait());
+            } else {
+                pipeline.stop().unwrap();
+                sink.extend((event == 3).then_some('x'));
+            }
+        }
+        let lost = below(2) as usize;
+        delete(broker, &topics[lost]);
+        broker.topic(&topics[lost], partitions[lost] as i32);
+        assert_eq!(run(job(&sink, 1)).unwrap_err().code, [Code::RecordsGone, Code::CommitMismatch][lost], "{name}");
     }
 }

@@ -86,7 +86,8 @@ impl Fault {
     pub(crate) fn diagnose(self, server: &Server, unavailable: Code) -> Diagnostic {
         match self {
             Self::Unavailable(why) => Diagnostic::new(unavailable, format!("{server} is unavailable: {why}"))
-                .hint("check the server and 'url', which begins with rediss:// only if the server uses TLS"),
+                .hint("check the server and 'url', which begins with rediss:// only if the server uses TLS")
+                .of_outage(),
             Self::Refused { why, hint } => {
                 Diagnostic::new(Code::DatabaseRefused, format!("cannot use {server}: {why}")).hint(hint)
             }

@@ -4,13 +4,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_connect::connect::{JobRun, WriteStamp};
+use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, WriteStamp};
 
 use super::markers::{Commit, Fence, MarkerKeys, Markers};
 use super::settings::Settings;
 use super::{change, history};
 use crate::client::{Attempt, Commands, Connection, Fault};
-use crate::options::ALLOW_LOSS;
 
 /// A transaction blocks all other clients, so it ends with the row that reaches one of these limits.
 pub(super) const TRANSACTION_ROWS_MAX: usize = 1024;
@@ -195,13 +194,14 @@ impl Ledger {
             None => "is missing, so the database was emptied or is a different one".to_owned(),
         };
         let message = format!("{} has lost rows that the job wrote: key '{}' {state}", self.settings.server, self.keys.commit);
-        if self.settings.allows_loss {
+        if self.settings.allows_loss || self.settings.accepted_loss == Some(self.confirmed) {
             tracing::warn!(sink = self.settings.name, code = %Code::CommitMismatch, "{message}");
             return Ok(self.completed(self.confirmed));
         }
         let hint = format!(
-            "delete the table's keys and run the job again without its state; or set '{ALLOW_LOSS}' = 'true' to continue with \
-             missing or outdated keys"
+            "delete the table's keys and run the job again without its state; or, to continue with missing or outdated keys, set \
+             '{ACCEPT_LOSS}' = '{}'",
+            self.confirmed
         );
         Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
     }

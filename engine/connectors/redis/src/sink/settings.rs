@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tiderace_base::error::Result;
-use tiderace_connect::connect::{PARTIAL_COMMITS, TableSpec};
+use tiderace_connect::connect::{ACCEPT_LOSS, PARTIAL_COMMITS, TableSpec};
 use tiderace_connect::format::records::Encoders;
 
 use crate::client::{Server, Waiting};
@@ -21,6 +21,8 @@ pub(super) struct Settings {
     pub(super) encoders: Option<Encoders>,
     pub(super) ttl_ms: Option<String>,
     pub(super) allows_loss: bool,
+    /// The last batch before a loss that the user has accepted.
+    pub(super) accepted_loss: Option<u64>,
     pub(super) allows_partial_commits: bool,
     pub(super) is_fenced: bool,
     pub(super) replicas_min: u64,
@@ -50,6 +52,7 @@ impl Settings {
             encoders,
             ttl_ms: ttl.map(|ttl| ttl.as_millis().to_string()),
             allows_loss: options.bool(ALLOW_LOSS)?.unwrap_or(false),
+            accepted_loss: options.integer(ACCEPT_LOSS)?,
             allows_partial_commits: options.bool(PARTIAL_COMMITS)?.unwrap_or(false),
             is_fenced: options.bool(FENCING)?.unwrap_or(true),
             replicas_min: options.integer(REPLICAS)?.unwrap_or(0),

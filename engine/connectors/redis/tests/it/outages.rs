@@ -75,8 +75,17 @@ fn an_idle_job_notices_an_emptied_database_and_resumes_only_with_consent() {
     until("the failure", || job.is_finished());
     assert_fails(job.wait(), "TR-3274", "has lost rows");
     drop(job);
-    assert_fails(start("").and_then(|job| Ok(job.wait()?)), "TR-3274", "sink.allow-data-loss");
-    for (options, total) in [(", 'sink.allow-data-loss' = 'true'", "3"), ("", "4")] {
+    let refusal = |options: &str| format!("{:?}", start(options).and_then(|job| Ok(job.wait()?)).unwrap_err());
+    let accepting: String = refusal("").rsplit_once(", set").unwrap().1.split_inclusive('\'').take(4).collect();
+    let accepting = format!(",{accepting}");
+    let job = start(&accepting).unwrap();
+    add(&job, 1, 1);
+    while_running(&job, || server.get("t:1") == "3");
+    job.stop().unwrap();
+    drop(job);
+    server.run("FLUSHALL");
+    assert!(refusal(&accepting).contains("has lost rows"), "a second loss");
+    for (options, total) in [(", 'sink.allow-data-loss' = 'true'", "4"), ("", "5")] {
         let job = start(options).unwrap();
         add(&job, 1, 1);
         while_running(&job, || server.get("t:1") == total);

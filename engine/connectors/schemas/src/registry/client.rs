@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
 
 use reqwest::header::HeaderValue;
 use reqwest::{Certificate, Identity, Response, StatusCode, Url};
@@ -21,6 +22,9 @@ const ROUTING: [(&str, &str); 2] =
     [("bearer-auth.logical.cluster", "target-sr-cluster"), ("bearer-auth.identity.pool.id", "confluent-identity-pool-id")];
 /// The maximum number of schemas that one may refer to, directly or not.
 const REFERENCES_MAX: usize = 256;
+/// How long a new id or version is asked for before it counts as missing, since a registry's nodes learn of it with a delay.
+pub const NEW_ID_GRACE: Duration = Duration::from_secs(3);
+pub const NEW_ID_RETRY: Duration = Duration::from_millis(250);
 /// The registry's codes for no such subject, version, schema.
 const NOT_FOUND: [u64; 3] = [40401, 40402, 40403];
 const PEM_HINT: &str = "convert the store with: keytool -importkeystore -srckeystore store.jks -destkeystore store.p12 && openssl pkcs12 -in store.p12 -nodes -out store.pem";
@@ -240,7 +244,13 @@ impl<'a> Client<'a> {
             }
             let subject = &format!("{}{subject}", if context(subject).is_empty() { inherited } else { "" });
             let version = reference["version"].to_string();
-            let found = self.call(&["subjects", subject, "versions", &version], &[("deleted", "true")], None)?;
+            let since = Instant::now();
+            let found = loop {
+                match self.call(&["subjects", subject, "versions", &version], &[("deleted", "true")], None)? {
+                    None if since.elapsed() < NEW_ID_GRACE => std::thread::sleep(NEW_ID_RETRY),
+                    found => break found,
+                }
+            };
             let found = found.ok_or_else(|| {
                 self.refusal(format!("has no version {version} of subject '{subject}', which another schema references"))
             })?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::Result;
 
-use super::client::{Client, Registry};
+use super::client::{Client, NEW_ID_GRACE, NEW_ID_RETRY, Registry};
 use super::http::{Answer, Failure};
 use super::{Registered, SchemaId};
 
@@ -21,9 +21,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a missing id is cached. The registry may assign it later.
 const MISSING_FOR: Duration = Duration::from_secs(1);
 
-/// How long a new id is asked for before it counts as missing, since a registry's nodes learn of new schemas with a delay.
-const NEW_ID_GRACE: Duration = Duration::from_secs(3);
-const NEW_ID_RETRY: Duration = Duration::from_millis(250);
 /// After this many missing ids a table's records are evidently garbage, and further ids get no grace.
 const GRACE_MISSES_MAX: usize = 16;
 

@@ -66,7 +66,9 @@ fn seven() -> RecordBatch {
 
 #[test]
 fn ids_and_references_are_resolved_in_the_context_of_the_subject() {
-    let url = mock(|path| match path {
+    let mut has_lagged = false;
+    let url = mock(move |path| match path {
+        "/subjects/:.other:color/versions/1?deleted=true" if !std::mem::replace(&mut has_lagged, true) => None,
         "/schemas/ids/1?subject=:.other:t-value" => Some(json!({
             "schema": json!({ "type": "record", "name": "R", "fields": [{ "name": "c", "type": "Color" }] }).to_string(),
             "references": [{ "name": "Color", "subject": "color", "version": 1 }],

@@ -153,7 +153,7 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
                 return inlet.error(error, offset).map(|()| true);
             }
             let (time_ms, is_append_time) = message.timestamp();
-            let leader_epoch = if wanted.leader_epoch { message.leader_epoch() } else { -1 };
+            let leader_epoch = message.leader_epoch();
             let head = &Head { offset, time_ms, is_append_time, leader_epoch };
             return Ok(inlet.record(&Record { head, key: message.key(), value: message.value(), headers }));
         }
