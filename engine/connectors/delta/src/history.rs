@@ -12,7 +12,7 @@ use crate::state::State;
 pub(crate) fn commits_after(state: &State, after: Option<Version>, limit: usize) -> Result<Vec<LogEntry>> {
     let first = after.and_then(|after| u64::try_from(after).ok()).map_or(0, |after| after + 1);
     if first > state.version + 1 {
-        return Err(state.log.gone(format!("version {}", first - 1)));
+        return Err(state.log.changed(format!("was rolled back to before version {}, which the job has read", first - 1)));
     }
     (first..=state.version).take(limit).map(|version| entry(state, version)).collect()
 }

@@ -68,6 +68,10 @@ impl Snapshot for DeltaSnapshot {
         history::commits_after(&self.state, after, limit)
     }
 
+    fn commit_digest(&self, version: Version) -> Result<Option<u64>> {
+        self.state.log.digest(version.unsigned_abs())
+    }
+
     fn parent(&self) -> Option<Version> {
         self.state.version.checked_sub(1).map(|version| version as Version)
     }

@@ -67,7 +67,10 @@ const OWN: &[OptionSpec] = &[
     option(REWRITE[0], Bool, None, "Same as `auto-compaction`."),
 ];
 
-/// The table properties that a sink sets and obeys.
+const ROW_MODES: &[&str] = &["copy-on-write", "merge-on-read"];
+const OF_OTHER_ENGINES: &str = "A property of a new table, for its other writers.";
+
+/// The table properties that a sink sets.
 const PROPERTIES: &[OptionSpec] = &[
     option(properties::SNAPSHOT_AGE_MAX, Integer, None, "How long replaced snapshots are kept. Default: the table's, or 5 days."),
     option(properties::SNAPSHOTS_MIN, Integer, None, "How many snapshots are kept at any age. Default: the table's, or 1."),
@@ -75,6 +78,12 @@ const PROPERTIES: &[OptionSpec] = &[
     option(properties::MERGE_MANIFESTS, Bool, None, "`false` stops commits from merging small manifests."),
     option(properties::DELETE_OLD_METADATA, Bool, None, "Whether old metadata files are deleted; on for new `hadoop` tables."),
     option(properties::OLD_METADATA_MAX, Integer, None, "How many old metadata files are kept. Default: the table's, or 100."),
+    option("write.metadata.metrics.default", Text, None, "Which statistics files have, such as `counts` or `truncate(16)`."),
+    option("write.distribution-mode", Choice(&["none", "hash", "range"]), None, OF_OTHER_ENGINES),
+    option("write.parallelism", Integer, None, OF_OTHER_ENGINES),
+    option("write.delete.mode", Choice(ROW_MODES), None, OF_OTHER_ENGINES),
+    option("write.update.mode", Choice(ROW_MODES), None, OF_OTHER_ENGINES),
+    option("write.merge.mode", Choice(ROW_MODES), None, OF_OTHER_ENGINES),
 ];
 
 const LISTS: &[&[OptionSpec]] =
@@ -139,6 +148,8 @@ fn read_properties(options: &Options) -> Result<BTreeMap<String, String>> {
         let max = if *key == properties::SNAPSHOT_AGE_MAX { i64::MAX } else { i32::MAX.into() };
         let value = match kind {
             Bool => options.bool(key)?.map(|value| value.to_string()),
+            Choice(values) => options.choice(key, values)?.map(str::to_owned),
+            Text => options.text(key).map(str::to_owned),
             _ => positive(options, key, max)?.map(|value| value.to_string()),
         };
         declared.extend(value.map(|value| ((*key).to_owned(), value)));

@@ -59,6 +59,11 @@ impl Log {
         path::location(&self.root, uri).map_err(|reason| self.unreadable(format!("the path of each file {reason}")))
     }
 
+    /// Stored in checkpoints.
+    pub fn digest(&self, version: u64) -> Result<Option<u64>> {
+        Ok(self.store.get_if_exists(&self.commit_file(version))?.map(|content| twox_hash::XxHash3_64::oneshot(&content)))
+    }
+
     pub fn read_commit(&self, version: u64) -> Result<Option<Actions>> {
         let corrupt = |error| -> Diagnostic { self.corrupt(format!("commit {version}: {error}")) };
         let content = self.store.get_if_exists(&self.commit_file(version))?;

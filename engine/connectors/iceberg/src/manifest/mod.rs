@@ -8,7 +8,7 @@ mod entry;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use iceberg::spec::{ManifestFile, ManifestList};
+use iceberg::spec::{FormatVersion, ManifestFile, ManifestList};
 use tiderace_base::error::Result;
 use tiderace_lake::store::{Store, in_parallel};
 
@@ -31,6 +31,13 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    /// Whether it has the counts that a list of version 2 needs.
+    pub fn has_counts(&self) -> bool {
+        let file = &self.file;
+        [file.added_files_count, file.existing_files_count, file.deleted_files_count].iter().all(Option::is_some)
+            && [file.added_rows_count, file.existing_rows_count, file.deleted_rows_count].iter().all(Option::is_some)
+    }
+
     /// Its files that are not marked as deleted. They are read at the first call.
     pub fn live(&self, store: &Store, metadata: &Metadata) -> Result<&[Listed]> {
         if let Some(live) = self.live.get() {
@@ -62,8 +69,8 @@ pub(crate) fn read_list(snapshot: &Record, recent: &Recent<List>, store: &Store,
         return Ok(list);
     }
     let location = location_of(path)?;
-    let list = ManifestList::parse_with_version(&store.get(&location)?, metadata.table.format_version())
-        .map_err(|error| corrupt_file(&location, error))?;
+    let list =
+        parse_list(&store.get(&location)?, metadata.table.format_version()).map_err(|error| corrupt_file(&location, error))?;
     check_complete(&list, snapshot).map_err(|why| corrupt_file(&location, why))?;
     let lists = recent.values();
     let known: HashMap<_, _> = lists.iter().flat_map(|list| list.iter()).map(|manifest| (&manifest.file, manifest)).collect();
@@ -75,8 +82,56 @@ pub(crate) fn read_list(snapshot: &Record, recent: &Recent<List>, store: &Store,
     list.entries().iter().map(manifest).collect()
 }
 
+/// An upgraded table keeps its lists of version 1, which may lack the counts that later versions require.
+fn parse_list(content: &[u8], version: FormatVersion) -> iceberg::Result<ManifestList> {
+    let has_sequence_numbers = |schema: &[u8]| String::from_utf8_lossy(schema).contains("sequence_number");
+    ManifestList::parse_with_version(content, version).or_else(|error| match avro::split_header(content) {
+        Some((header, _)) if header.get(avro::SCHEMA).is_some_and(|schema| !has_sequence_numbers(schema)) => {
+            ManifestList::parse_with_version(content, FormatVersion::V1)
+        }
+        _ => Err(error),
+    })
+}
+
 /// An Avro file that ends after its header still parses. Only that is checked, as some writers get the totals wrong.
 fn check_complete(list: &ManifestList, snapshot: &Record) -> Result<(), &'static str> {
     let has_files = || snapshot.summary()["added-data-files"].as_str().is_some_and(|count| count != "0");
     if list.entries().is_empty() && has_files() { Err("it lists no manifests") } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::avro::Encoder;
+    use super::*;
+
+    #[test]
+    fn an_upgraded_table_reads_a_list_without_counts() {
+        let fields = [
+            ("manifest_path", json!("string")),
+            ("manifest_length", json!("long")),
+            ("partition_spec_id", json!("int")),
+            ("added_snapshot_id", json!(["null", "long"])),
+            ("added_data_files_count", json!(["null", "int"])),
+        ];
+        let fields = fields.map(|(name, kind)| json!({"name": name, "type": kind}));
+        let schema = json!({"type": "record", "name": "manifest_file", "fields": fields});
+        let mut block = Encoder::default();
+        block.bytes("memory:/m0.avro");
+        block.long(100);
+        block.long(0);
+        block.optional(Some(7), Encoder::long);
+        block.optional(None::<i32>, Encoder::long);
+        let mut file = Encoder::with_header(&[(avro::SCHEMA.to_owned(), schema.to_string().into_bytes())].into());
+        file.0.extend([0; 16]);
+        file.long(1);
+        file.bytes(block.0);
+        file.0.extend([0; 16]);
+        for version in [FormatVersion::V1, FormatVersion::V2] {
+            let list = parse_list(&file.0, version).expect("a valid list");
+            let manifest = Manifest { file: list.entries()[0].clone(), live: OnceLock::new() };
+            assert_eq!((manifest.file.added_snapshot_id, manifest.has_counts()), (7, false));
+        }
+    }
 }

@@ -80,7 +80,9 @@ fn groups(draft: &Draft<'_>, added: &[Listed], removed: &HashSet<&str>) -> Resul
     for manifest in base.list(base.record.as_ref())?.iter().filter(|it| it.file.has_added_files() || it.file.has_existing_files())
     {
         let group = groups.entry((manifest.file.content, manifest.file.partition_spec_id)).or_default();
-        if !removed.is_empty() && manifest.live(&base.shared.store, &base.metadata)?.iter().any(is_removed) {
+        if !manifest.has_counts()
+            || !removed.is_empty() && manifest.live(&base.shared.store, &base.metadata)?.iter().any(is_removed)
+        {
             group.rewritten.push(manifest.clone());
         } else {
             group.kept.push(manifest.clone());

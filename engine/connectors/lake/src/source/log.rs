@@ -23,17 +23,26 @@ pub struct Log {
     /// The newest snapshot to read up to, and when it was loaded.
     head: Option<(View, Instant)>,
     base: Weak<Step>,
-    /// Each with the version before it.
-    commits: VecDeque<(Option<Version>, LogEntry)>,
+    /// Each with the version before it, and its digest.
+    commits: VecDeque<(Option<Version>, LogEntry, Option<u64>)>,
+    /// Whether this run has compared a digest.
+    has_compared: bool,
 }
 
 impl Log {
-    /// The step at `cursor`; `None` until it is committed.
-    pub fn step(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor) -> Result<Option<Arc<Step>>> {
+    /// The step at `cursor`; `None` until it is committed. `digest` is that of the step before it.
+    pub fn step(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor, digest: Option<u64>) -> Result<Option<Arc<Step>>> {
         if cursor.step == 0 {
             return self.base(scan, origin).map(Some);
         }
         let head = self.head(scan, origin, cursor)?;
+        let has_news = head.snapshot.version() != cursor.after && self.commit_after(cursor.after).is_none();
+        if let Some((version, digest)) = cursor.after.zip(digest).filter(|_| has_news || !self.has_compared) {
+            if head.snapshot.commit_digest(version)?.is_some_and(|found| found != digest) {
+                return Err(scan.rolled_back());
+            }
+            self.has_compared = true;
+        }
         if head.snapshot.version() == cursor.after {
             // The end of the history would otherwise hold the watermark forever.
             return if cursor.is_history { Err(scan.changed("was rolled back after the job started")) } else { Ok(None) };
@@ -41,8 +50,10 @@ impl Log {
         if self.commit_after(cursor.after).is_none() {
             self.read_page(&head.snapshot, cursor.after)?;
         }
-        let commit = self.commit_after(cursor.after).ok_or_else(|| scan.rolled_back())?;
-        Ok(Some(Arc::new(Step::of_commit(scan, head, commit)?)))
+        let (commit, digest) = self.commit_after(cursor.after).ok_or_else(|| scan.rolled_back())?;
+        let mut step = Step::of_commit(scan, head, commit)?;
+        step.digest = digest;
+        Ok(Some(Arc::new(step)))
     }
 
     fn base(&mut self, scan: &Scan, origin: &Origin) -> Result<Arc<Step>> {
@@ -51,7 +62,11 @@ impl Log {
         }
         let snapshot = pinned(scan, origin, origin.base)?;
         let files = if origin.base.is_some() { snapshot.files()? } else { Vec::new() };
-        let step = Arc::new(Step::of_snapshot(scan, pinned_view(scan, origin, snapshot)?, origin.base, &files));
+        let followed = origin.base.filter(|_| !scan.options.is_bounded());
+        let digest = followed.map(|version| snapshot.commit_digest(version)).transpose()?.flatten();
+        let mut step = Step::of_snapshot(scan, pinned_view(scan, origin, snapshot)?, origin.base, &files);
+        step.digest = digest;
+        let step = Arc::new(step);
         self.base = Arc::downgrade(&step);
         Ok(step)
     }
@@ -69,13 +84,14 @@ impl Log {
         Ok(head)
     }
 
-    fn commit_after(&self, version: Option<Version>) -> Option<&LogEntry> {
-        self.commits.iter().find(|(before, _)| *before == version).map(|(_, commit)| commit)
+    fn commit_after(&self, version: Option<Version>) -> Option<(&LogEntry, Option<u64>)> {
+        self.commits.iter().find(|(before, ..)| *before == version).map(|(_, commit, digest)| (commit, *digest))
     }
 
     fn read_page(&mut self, head: &SnapshotRef, mut after: Option<Version>) -> Result<()> {
         for commit in head.commits_after(after, PAGE_COMMITS)? {
-            self.commits.push_front((after.replace(commit.version), commit));
+            let digest = head.commit_digest(commit.version)?;
+            self.commits.push_front((after.replace(commit.version), commit, digest));
         }
         self.commits.truncate(CACHED_COMMITS_MAX);
         Ok(())

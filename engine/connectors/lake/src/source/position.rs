@@ -32,6 +32,9 @@ struct Lane {
     cursor: Cursor,
     /// The version of the step that `done` and `partial` refer to. A rollback can put another commit in its place.
     reading: Option<Version>,
+    /// The digest of the commit before the cursor; `None` in older checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    digest: Option<u64>,
     done: BTreeSet<u32>,
     /// The next position in the file, by split.
     partial: BTreeMap<u32, u64>,
@@ -42,7 +45,15 @@ struct Lane {
 
 impl Lane {
     fn at(cursor: Cursor, earlier_us: Option<i64>) -> Self {
-        Self { cursor, reading: None, done: BTreeSet::new(), partial: BTreeMap::new(), earlier_us, current_us: None }
+        Self {
+            cursor,
+            reading: None,
+            digest: None,
+            done: BTreeSet::new(),
+            partial: BTreeMap::new(),
+            earlier_us,
+            current_us: None,
+        }
     }
 }
 
@@ -93,6 +104,11 @@ impl Lanes {
         })))
     }
 
+    /// The digest of the commit before `cursor`, as it was read.
+    pub fn digest(&self, cursor: Cursor) -> Option<u64> {
+        self.lanes.values().filter(|lane| lane.cursor == cursor).find_map(|lane| lane.digest)
+    }
+
     /// Whether rows at or after `cursor` were delivered.
     pub fn has_passed(&self, cursor: Cursor) -> bool {
         self.lanes.values().any(|lane| lane.cursor != cursor || lane.reading.is_some())
@@ -119,7 +135,7 @@ impl Lanes {
             is_history: cursor.is_history && step.version != self.origin.last,
         };
         for (number, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.cursor == cursor) {
-            *lane = Lane::at(next, lane.earlier_us.max(lane.current_us));
+            *lane = Lane { digest: step.digest, ..Lane::at(next, lane.earlier_us.max(lane.current_us)) };
             self.changed.insert(*number);
         }
     }

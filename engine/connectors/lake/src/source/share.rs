@@ -37,7 +37,7 @@ impl Share {
     /// `None` until there is a commit at `cursor`. Takes split IDs from `next_id` on.
     pub fn load(session: &Session, lanes: &Lanes, cursor: Cursor, next_id: &mut u32) -> Result<Option<Self>> {
         let scan = &session.scan;
-        let Some(step) = lock(&session.log).step(scan, &lanes.origin, cursor)? else {
+        let Some(step) = lock(&session.log).step(scan, &lanes.origin, cursor, lanes.digest(cursor))? else {
             return if lanes.has_passed(cursor) { Err(scan.rolled_back()) } else { Ok(None) };
         };
         let id = |number: u32| next_id.wrapping_add(number) % FLOOR.0;

@@ -47,6 +47,8 @@ pub struct Split {
 pub struct Step {
     /// The table's version after it.
     pub version: Option<Version>,
+    /// See [`Snapshot::commit_digest`](crate::table::Snapshot::commit_digest).
+    pub digest: Option<u64>,
     /// Without those that the filter rules out.
     pub splits: Vec<Split>,
     view: View,
@@ -55,7 +57,7 @@ pub struct Step {
 
 impl Step {
     pub fn of_snapshot(scan: &Scan, view: View, version: Option<Version>, files: &[FileRef]) -> Self {
-        Self { version, splits: Vec::new(), view, is_commit: false }.with_splits(scan, changes(files, &[], false))
+        Self { version, digest: None, splits: Vec::new(), view, is_commit: false }.with_splits(scan, changes(files, &[], false))
     }
 
     pub fn of_commit(scan: &Scan, view: View, commit: &LogEntry) -> Result<Self> {
@@ -71,10 +73,10 @@ impl Step {
                 ))
             })?;
             scan.skipped.add(commit.version);
-            return Ok(Self { version: Some(commit.version), splits: Vec::new(), view, is_commit: true });
+            return Ok(Self { version: Some(commit.version), digest: None, splits: Vec::new(), view, is_commit: true });
         }
         all.extend(changes(&commit.added, &commit.removed, false));
-        Ok(Self { version: Some(commit.version), splits: Vec::new(), view, is_commit: true }.with_splits(scan, all))
+        Ok(Self { version: Some(commit.version), digest: None, splits: Vec::new(), view, is_commit: true }.with_splits(scan, all))
     }
 
     fn with_splits(mut self, scan: &Scan, changes: Vec<Change>) -> Self {

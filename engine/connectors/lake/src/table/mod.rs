@@ -74,6 +74,10 @@ pub trait Snapshot: Debug + Send + Sync {
     /// Up to `limit` commits that follow `after` (`None`: the empty table) and lead to this snapshot, oldest first. Fails if one
     /// has expired, or if `after` was rolled back.
     fn commits_after(&self, after: Option<Version>, limit: usize) -> Result<Vec<LogEntry>>;
+    /// Tells a commit from one that has got its number after a restore; `None` if it has expired, or if numbers are never reused.
+    fn commit_digest(&self, _version: Version) -> Result<Option<u64>> {
+        Ok(None)
+    }
     /// The version before this one; `None` for the first.
     fn parent(&self) -> Option<Version>;
 

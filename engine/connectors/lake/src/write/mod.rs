@@ -219,7 +219,7 @@ impl DataWriter {
         let Partition { key, folder } = &self.slots[slot].partition;
         let slash = if folder.is_empty() { "" } else { "/" };
         let location = format!("{}/{folder}{slash}{}-{file}.parquet", self.layout.data_folder, self.name);
-        let output = self.uploads.create(&location)?;
+        let output = self.uploads.create(&self.layout.root, &location)?;
         Ok(Box::new(Encoder::new(output, location, key.clone(), &self.schema, self.options.compression)?))
     }
 

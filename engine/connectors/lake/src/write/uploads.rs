@@ -29,10 +29,12 @@ impl Uploads {
     }
 
     /// The local file for a location. A local table's is written in place, since readers only see what is committed.
-    pub fn create(&self, location: &str) -> Result<NamedTempFile> {
+    pub fn create(&self, root: &str, location: &str) -> Result<NamedTempFile> {
         if !is_local(location) {
             return NamedTempFile::new_in(&self.scratch).map_err(failed);
         }
+        // A file in a new folder of that name would be lost when the table is put back.
+        fs::metadata(root).map_err(failed)?;
         Path::new(location).parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
         let file = File::create_new(location).map_err(failed)?;
         Ok(NamedTempFile::from_parts(file, TempPath::try_from_path(location).map_err(failed)?))
