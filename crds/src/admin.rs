@@ -236,6 +236,9 @@ pub struct SilentSource {
     pub message: String,
 }
 
+/// In a worker's termination message, follows the code of an error that passes when a server is back.
+pub const OUTAGE_MARK: &str = " (outage)";
+
 /// One error, as `tiderace check` shows it.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]

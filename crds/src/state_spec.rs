@@ -94,4 +94,8 @@ pub struct SnapshotSettings {
     /// Whether to take a snapshot when the job is deleted. If that fails, the job's volumes are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_deletion: Option<bool>,
+
+    /// The `deletionPolicy` of these snapshots. With `Retain`, their data stays unless `keep` or `maxAgeSeconds` expires them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion_policy: Option<crate::v1alpha1::DeletionPolicy>,
 }

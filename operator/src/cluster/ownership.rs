@@ -4,7 +4,7 @@ use kube::api::DynamicObject;
 use kube::core::ObjectMeta;
 
 use crate::controller::decide::Reason;
-use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION};
+use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION, second_owner};
 
 /// Reports a conflict if `object` has another owner.
 pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {
@@ -14,7 +14,7 @@ pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {
 
 pub(crate) fn foreign_metadata(metadata: &ObjectMeta, kind: &str, uid: &str) -> Option<Reason> {
     let owners = metadata.owner_references.as_deref().unwrap_or_default();
-    if owners.iter().any(|owner| owner.uid == uid) || is_orphan(metadata) {
+    if is_owned_by(metadata, uid) || is_orphan(metadata) {
         return None;
     }
     let name = metadata.name.as_deref().unwrap_or_default();
@@ -38,5 +38,5 @@ pub(crate) fn is_orphan(metadata: &ObjectMeta) -> bool {
 }
 
 pub(crate) fn is_owned_by(metadata: &ObjectMeta, uid: &str) -> bool {
-    metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid)
+    metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid || owner.name == second_owner(uid))
 }

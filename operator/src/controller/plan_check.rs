@@ -20,6 +20,22 @@ use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL};
 use crate::controller::render::{CHECK_SIZES, CheckSize, module_mounts};
 
+/// How long a small check pod waits for a node, as an autoscaler may add one.
+const ROOM_WAIT: SignedDuration = SignedDuration::from_secs(20);
+const NO_ROOM: &str = "no node has room for the plan check, so it is started again without requests";
+
+/// Whether the pod of a check would be scheduled if it requested nothing, as beside a worker that fills its node.
+fn lacks_room(check: &DynamicObject, problem: &Reason, now: Timestamp) -> bool {
+    let resources = &check.data["spec"]["template"]["spec"]["containers"][0]["resources"];
+    let is_small = resources["requests"] != resources["limits"] && resources["requests"]["cpu"] != "0";
+    let has_waited = check.metadata.creation_timestamp.as_ref().is_some_and(|at| now.duration_since(at.0) >= ROOM_WAIT);
+    is_small && has_waited && problem.reason == "PodUnschedulable" && problem.message.contains("Insufficient ")
+}
+
+fn request_nothing(pod: &mut Value) {
+    pod["spec"]["containers"][0]["resources"]["requests"] = json!({"cpu": "0", "memory": "0"});
+}
+
 impl Context {
     /// The state of the check of `revision` with `image`.
     pub(crate) async fn check(
@@ -73,7 +89,10 @@ impl Context {
             None if pods.items.iter().any(|pod| pod.metadata.deletion_timestamp.is_some()) => Check::Broken(format!(
                 "the pod of the plan check with {image} was evicted or deleted; the check is started again"
             )),
-            None => return Ok(Check::Running(self.check_problem(job, &found, &pods.items, now).await?)),
+            None => match self.check_problem(job, &found, &pods.items, now).await? {
+                Some(problem) if lacks_room(&found, &problem, now) => Check::Broken(format!("{NO_ROOM}: {}", problem.message)),
+                problem => return Ok(Check::Running(problem)),
+            },
         };
         self.cache.passes.set_check(&job.uid, &key, check.clone());
         Ok(check)
@@ -165,6 +184,13 @@ impl Context {
         self.store_revision(job, &input).await?;
         let mut object = input.check_job_after(size, state_owner(&job.spec, status), status.state.plan_version);
         object["metadata"]["name"] = json!(key);
+        if has_room && matches!(&observation.observed.check, Check::Broken(why) if why.starts_with(NO_ROOM)) {
+            let mut pod = input.check_pod(size);
+            request_nothing(&mut pod);
+            if self.takes_pod(&job.namespace, &pod).await? {
+                request_nothing(&mut object["spec"]["template"]);
+            }
+        }
         if let Room::Elsewhere(Some(nodes)) = &room {
             node_affinity::restrict(&mut object["spec"]["template"]["spec"], nodes);
         }

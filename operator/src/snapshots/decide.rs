@@ -258,7 +258,8 @@ impl Decider<'_> {
 
     fn delete(self, deleted_at: Timestamp) -> Step {
         let waited = self.now.duration_since(deleted_at);
-        let is_kept = self.snapshot.spec.deletion_policy == Some(DeletionPolicy::Retain)
+        let is_expired = self.snapshot.annotations().contains_key(super::object::EXPIRED_ANNOTATION);
+        let is_kept = self.snapshot.spec.deletion_policy == Some(DeletionPolicy::Retain) && !is_expired
             || self.snapshot.finalizers().iter().any(|finalizer| finalizer == "orphan");
         if let Some(job) = &self.facts.restorer {
             if self.status.uri.is_none() || waited < RESTORE_TIME_MAX {

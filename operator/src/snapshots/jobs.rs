@@ -111,6 +111,9 @@ pub(crate) async fn create(
         "apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name, "labels": labels, "annotations": {JOB_UID_ANNOTATION: job.uid}},
         "spec": {"jobRef": {"name": job.name}},
     });
+    if let Some(policy) = job.spec.snapshots.as_ref().and_then(|settings| settings.deletion_policy.as_ref()) {
+        snapshot["spec"]["deletionPolicy"] = json!(policy);
+    }
     if let Some(pin) = pin {
         for (key, value) in PIN_ANNOTATIONS.into_iter().zip([&pin.name, &pin.revision, &pin.image]) {
             snapshot["metadata"]["annotations"][key] = json!(value);

@@ -16,6 +16,8 @@ pub(super) const TRIGGER_LABEL: &str = "tiderace.dev/trigger";
 pub(super) const PIN_ANNOTATIONS: [&str; 3] = ["tiderace.dev/pin", "tiderace.dev/pin-revision", "tiderace.dev/pin-image"];
 /// Present if [`Pin::is_replaced`].
 pub(super) const REPLACED_ANNOTATION: &str = "tiderace.dev/replaced-state";
+/// Present if retention has deleted the snapshot, whose data then goes despite `deletionPolicy: Retain`.
+pub(super) const EXPIRED_ANNOTATION: &str = "tiderace.dev/expired";
 /// The UID of the job that the operator has created the snapshot for.
 pub(super) const JOB_UID_ANNOTATION: &str = "tiderace.dev/job-uid";
 /// Followed by a job's UID, this annotation has the `namespace/name` of a job that is restoring the snapshot.

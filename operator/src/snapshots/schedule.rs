@@ -10,13 +10,15 @@ use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, DynamicObject, Preconditions};
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::runtime::controller::Action;
-use tiderace_crds::v1alpha1::{Phase, SnapshotPhase, StreamingSnapshot};
+use serde_json::json;
+use tiderace_crds::v1alpha1::{DeletionPolicy, Phase, SnapshotPhase, StreamingSnapshot};
 
 use super::helpers::ensure_leading;
 use super::jobs::{create, restorer};
-use super::object::{self, Trigger, created_at, has_ended, phase_of, pin_of, trigger_of};
+
+use super::object::{self, Trigger, created_at, has_ended, id_of, phase_of, pin_of, trigger_of};
 use crate::controller::context::Context;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::reconcile::{ReconcileError, job_of};
@@ -128,7 +130,19 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
         }
         ensure_leading(context)?;
         // A job that begins to restore the snapshot changes its version first.
-        let preconditions = Preconditions { uid: snapshot.uid(), resource_version: snapshot.resource_version() };
+        let mut resource_version = snapshot.resource_version();
+        if snapshot.spec.deletion_policy == Some(DeletionPolicy::Retain) {
+            let patch =
+                json!({"metadata": {"resourceVersion": resource_version, "annotations": {object::EXPIRED_ANNOTATION: "true"}}});
+            let marked =
+                object::api(context, namespace).patch(&snapshot.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
+            resource_version = marked.or_else(at(format!("expiring the snapshot {}", snapshot.name_any())))?.resource_version();
+            // A retained volume has no owner.
+            let (claims, claim) = (context.api("v1", "PersistentVolumeClaim", namespace), id_of(snapshot));
+            gone(claims.delete(&claim, &DeleteParams::background()).await.map(drop))
+                .or_else(at(format!("deleting the claim {claim}")))?;
+        }
+        let preconditions = Preconditions { uid: snapshot.uid(), resource_version };
         let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
         let deleted = object::api(context, namespace).delete(&snapshot.name_any(), &params).await;
         gone(deleted.map(drop)).or_else(at(format!("deleting the snapshot {}", snapshot.name_any())))?;
@@ -139,8 +153,6 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use serde_json::json;
-
     use super::*;
 
     fn at(text: &str) -> Timestamp {

@@ -198,7 +198,8 @@ impl State {
         if self.workers.is_there(pod) {
             return None;
         }
-        if self.workers.no_room {
+        let requests_cpu = pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] != "0";
+        if self.workers.no_room && requests_cpu {
             let why = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available: 3 Insufficient cpu."});
             return Some(json!({"phase": "Pending", "conditions": [why]}));
         }
@@ -306,6 +307,15 @@ impl State {
                 let owns = self.objects.values().any(|o| owners(o).iter().any(|r| r["uid"] == object["metadata"]["uid"]));
                 let is_waited_for = owners(&object).iter().any(|r| foreground.contains(&r["uid"]));
                 self.delete(&key, if is_waited_for && owns { Propagation::Foreground } else { Propagation::Background });
+                continue;
+            }
+            // What has another owner only loses the one that waits.
+            let waits = |r: &Value| foreground.contains(&r["uid"]);
+            let stays = |r: &Value| uids.contains(&r["uid"]) && !waits(r);
+            let shared = self.objects.iter().find(|(_, o)| owners(o).iter().any(waits) && owners(o).iter().any(stays));
+            if let Some((key, mut object)) = shared.map(|(k, o)| (k.clone(), o.clone())) {
+                object["metadata"]["ownerReferences"].as_array_mut().unwrap().retain(|r| !waits(r));
+                self.put(&key, object, false);
                 continue;
             }
             let done = self.objects.iter().find(|(_, o)| {

@@ -96,3 +96,15 @@ async fn an_injected_sidecar_needs_room_too_unless_nodes_come_on_demand() {
     world.context = Arc::new(plain.with_node_autoscaler(true));
     world.until_ready("Running").await;
 }
+
+#[tokio::test]
+async fn a_worker_that_fills_its_node_can_be_changed() {
+    let mut world = running(json!({})).await;
+    let pod = |server: &ApiServer| server.get("pods", "orders-0").map(|pod| pod["metadata"]["uid"].clone());
+    let before = pod(&world.server);
+    world.server.state().workers.no_room = true;
+    world.change(json!({"resources": {"memory": "512Mi"}}));
+    world.until("the check has passed", |server| pod(server) != before).await;
+    world.server.state().workers.no_room = false;
+    world.until_ready("Running").await;
+}

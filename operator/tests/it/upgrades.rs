@@ -626,6 +626,39 @@ async fn rescales_do_not_expire_the_snapshot_of_dropped_state() {
 }
 
 #[tokio::test]
+async fn a_foreground_deletion_takes_the_final_snapshot_and_one_that_orphans_leaves_the_workers() {
+    use crate::api_server::Propagation;
+    for (propagation, snapshots, sets) in [(Propagation::Foreground, 1, 0), (Propagation::Orphan, 0, 1)] {
+        let mut world = running(json!({})).await;
+        world.change(json!({"snapshots": {"onDeletion": true, "deletionPolicy": "Retain"}}));
+        world.passes(5).await;
+        world.server.delete_by(JOBS, "orders", propagation);
+        with_snapshots(&mut world, "gone", |server| server.get(JOBS, "orders").is_none()).await;
+        world.passes(5).await;
+        let names = world.server.names(SNAPSHOTS);
+        let is_kept = |name: &&String| world.server.get(SNAPSHOTS, name).unwrap()["spec"]["deletionPolicy"] == "Retain";
+        assert_eq!(names.iter().filter(|name| is_complete(&world.server, name)).filter(is_kept).count(), snapshots, "{names:?}");
+        assert_eq!(world.server.names("statefulsets.apps").len(), sets, "{propagation:?}");
+        assert!(world.server.names("configmaps").iter().all(|name| !name.starts_with("tiderace-job-")));
+    }
+}
+
+#[tokio::test]
+async fn the_budget_lets_all_workers_go_while_one_has_no_node() {
+    let mut world = running(json!({"replicas": 2})).await;
+    let allows = |most: Value| move |server: &_| budget_of(server) == most;
+    world.server.state().workers.no_room = true;
+    world.server.state().remove(&("pods".into(), "shop".into(), "orders-1".into()));
+    world.until("the budget is lifted", allows(json!("100%"))).await;
+    world.server.state().workers.no_room = false;
+    world.until("the budget is back", allows(json!(1))).await;
+}
+
+fn budget_of(server: &crate::api_server::ApiServer) -> Value {
+    server.get("poddisruptionbudgets.policy", "orders").unwrap()["spec"]["maxUnavailable"].clone()
+}
+
+#[tokio::test]
 async fn a_deletion_without_its_final_snapshot_keeps_the_volumes() {
     let mut world = running(json!({"snapshots": {"onDeletion": true}})).await;
     world.change(json!({"state": "Suspended"}));
@@ -681,9 +714,14 @@ async fn workers_that_began_empty_and_outlive_another_report_no_lost_state() {
 
 #[tokio::test]
 async fn a_job_that_has_run_outlasts_an_outage_of_its_server() {
+    outlasts("TR-3006 (outage): no response within 300s").await;
+    outlasts("TR-3006: cannot connect to the broker kafka:9092").await;
+}
+
+async fn outlasts(failure: &'static str) {
     let mut world = new_world();
     apply(&mut world, json!({"restartPolicy": {"maxRestarts": 1}})).await;
-    world.server.state().workers.fail_with = Some("TR-3006: cannot connect to the broker kafka:9092");
+    world.server.state().workers.fail_with = Some(failure);
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-0".into()));
     world.passes(100).await;
     assert!(

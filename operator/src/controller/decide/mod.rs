@@ -603,12 +603,13 @@ impl Pass<'_> {
     }
 }
 
-/// Whether a worker failed because a server is away. The codes of sources and sinks also cover files and permissions.
+/// Whether a worker failed because a server is away.
 fn is_server_away(cause: &str) -> bool {
-    let cause = cause.to_lowercase();
+    // Images of 0.1 and 0.2 write no mark.
+    let is_of_connector = cause.contains("TR-3006: ") || cause.contains("TR-3007: ");
     let words = ["connect", "reach", "broker", "timed out", "resolve", "lookup", "answered 5", "answered 429"];
-    cause.contains("tr-4014")
-        || ["tr-3006", "tr-3007"].iter().any(|code| cause.contains(code)) && words.iter().any(|word| cause.contains(word))
+    cause.contains(tiderace_crds::admin::OUTAGE_MARK)
+        || is_of_connector && words.iter().any(|word| cause.to_lowercase().contains(word))
 }
 
 /// The requeue delay after having waited for `waited`, in milliseconds.

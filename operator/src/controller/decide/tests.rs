@@ -420,7 +420,7 @@ fn an_outage_of_the_checkpoint_store_does_not_count_against_the_budget() {
     let mut world = running(json!({"restartPolicy": {"maxRestarts": 1}}));
     world.settle_for(700);
     world.pods[0].restarts = 5;
-    world.pods[0].last_end = Some("TR-4014: s3://b/orders: list: the service answered with status 503".into());
+    world.pods[0].last_end = Some("TR-4014 (outage): s3://b/orders: list: the service answered with status 503".into());
     world.settle_for(3);
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.status.restarts.as_ref().map(|restarts| (restarts.count, restarts.window_count)), Some((5, 0)));

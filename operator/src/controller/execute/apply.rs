@@ -28,7 +28,7 @@ impl Context {
         let revision = observation.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
         let input = self.render_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
         self.apply_certificates(&input, observation).await?;
-        for object in input.settings_with_marker(&job.spec, &status.workers) {
+        for object in input.settings_with_marker(&job.spec, status) {
             let kind = object["kind"].as_str().unwrap_or_default();
             if !DISPENSABLE_KINDS.contains(&kind) {
                 self.apply(job, &object).await?;
@@ -46,7 +46,7 @@ impl Context {
         if status.deployed.as_ref().is_some_and(|d| d.revision == revision) {
             self.store_revision(job, &input).await?;
         }
-        Ok(())
+        self.add_second_owner(job).await
     }
 
     /// Updates existing objects to the job's current labels. This doesn't restart pods.

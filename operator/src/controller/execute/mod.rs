@@ -1,6 +1,7 @@
 //! Executes a decision: the status first, then each action in order. Any failure ends the pass; the next one decides again.
 
 pub mod apply;
+mod second_owner;
 mod slots;
 
 use futures::future::join_all;
@@ -155,7 +156,10 @@ impl Context {
         let jobs = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         match action {
             Action::AddFinalizer => self.set_finalizers(object, &jobs, true).await,
-            Action::RemoveFinalizer => self.set_finalizers(object, &jobs, false).await,
+            Action::RemoveFinalizer => {
+                self.delete_second_owner(job, job.is_orphaning || observation.observed.is_orphaned).await?;
+                self.set_finalizers(object, &jobs, false).await
+            }
             Action::ApplySettings => self.apply_settings(job, observation, status).await,
             Action::StartCheck => self.start_check(job, observation, status).await,
             Action::ForgetChecks => self.forget_check_jobs(job).await,
@@ -168,6 +172,7 @@ impl Context {
                 let claim_size = observation.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
                 let scale = Scale { epoch: *epoch, replicas: *replicas, claim_size, renderer_version: *renderer_version };
                 self.apply_set(job, observation, status, (revision, image), scale, seen.as_deref()).await?;
+                self.add_second_owner(job).await?;
                 self.forget_old_revisions(job, status).await
             }
             Action::HoldSet { seen } => self.hold_set(job, seen, true).await.map(drop),

@@ -85,7 +85,7 @@ impl Context {
     ) -> Result<(bool, Option<Reason>), kube::Error> {
         let revision = revision(job, status, statements);
         let input = self.render_input(job, &job.spec, statements, &revision, self.current_image(job, status));
-        let wanted = input.settings_with_marker(&job.spec, &status.workers);
+        let wanted = input.settings_with_marker(&job.spec, status);
         // Read again only when a watch has reported a change: a starting job has one pass per second.
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();

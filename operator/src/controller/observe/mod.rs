@@ -125,7 +125,7 @@ impl Context {
         let mut foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
         // A StatefulSet with another owner is never touched, not even when the job is deleted.
         let set = set.filter(|_| foreign.is_none());
-        let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata));
+        let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata)) || self.has_orphaned_marker(job).await?;
         let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
         let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
         // The status may have been lost, or pruned by an outdated definition.

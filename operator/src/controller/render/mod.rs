@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tiderace_crds::admin::v1::StartOrder;
 use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT, PEER_PORT};
-use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, WorkersStatus};
+use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, StreamingJobStatus};
 
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
@@ -161,8 +161,17 @@ impl TemplateInput<'_> {
     ///
     /// The marker has a key for the definition that has had a checkpoint. A pod mounts the key of its own definition as an
     /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
-    pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, workers: &WorkersStatus) -> Vec<Value> {
-        let mut objects = self.settings(wanted);
+    pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, status: &StreamingJobStatus) -> Vec<Value> {
+        let (mut objects, workers) = (self.settings(wanted), &status.workers);
+        if waits_for_a_node(status)
+            && let Some(budget) = objects.iter_mut().find(|object| object["kind"] == "PodDisruptionBudget")
+        {
+            budget["spec"]["maxUnavailable"] = json!("100%");
+            *budget = self.finish(budget.take());
+        }
+        if wanted.has_final_snapshot() {
+            objects.push(self.finish(self.object("v1", "ConfigMap", &names::deletion_marker(self.job), json!({}))));
+        }
         if workers.checkpointed.is_some() || (workers.fresh_start_nonce.is_some() && wanted.storage.is_some()) {
             let data: BTreeMap<&str, &str> = workers.checkpointed.iter().map(|c| (c.definition.as_str(), "true")).collect();
             objects.push(self.finish(self.object("v1", "ConfigMap", &names::checkpoint_marker(self.job), json!({"data": data}))));
@@ -384,6 +393,16 @@ fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>
         object["metadata"][field][key] = json!(value);
     }
     object
+}
+
+/// Whether a job of several workers stands still until one of them is scheduled. It then has no availability to protect, and the
+/// others must not block the drain that has evicted that one. A job that can fail over needs its majority.
+fn waits_for_a_node(status: &StreamingJobStatus) -> bool {
+    let count = status.workers.count.unwrap_or(1);
+    let is_running = status.conditions.iter().any(|condition| condition.type_ == "Running" && condition.status == "True");
+    let lacks_node =
+        status.conditions.iter().any(|condition| matches!(&*condition.reason, "PodUnschedulable" | "VolumeNotBound"));
+    count > 1 && !(status.state.shared && count > 2) && !is_running && lacks_node
 }
 
 /// The owner reference that points to the job.

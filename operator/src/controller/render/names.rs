@@ -338,6 +338,16 @@ pub fn hash_object(object: &Value) -> String {
     hash_text(&object.to_string())[..16].to_owned()
 }
 
+/// The ConfigMap that is the second owner of a job's objects, so that a foreground deletion leaves them for the final snapshot.
+pub(crate) fn second_owner(job_uid: &str) -> String {
+    format!("tiderace-job-{job_uid}")
+}
+
+/// The ConfigMap that only the job owns. It tells a deletion that orphans from one in the foreground.
+pub(crate) fn deletion_marker(job: &str) -> String {
+    format!("{job}-on-deletion")
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
