@@ -61,6 +61,7 @@ async fn plan(State(console): State<Console>) -> Json<Plan> {
 }
 
 async fn status(State(console): State<Console>) -> Json<Value> {
+    console.lock().asked = Some(std::time::Instant::now());
     Json(console.lock().status(console.now_ms()))
 }
 

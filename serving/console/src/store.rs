@@ -1,7 +1,7 @@
 //! Keeps what workers report, and renders it as the JSON that the pages read.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
@@ -11,6 +11,9 @@ use crate::errors::Errors;
 use crate::history::{History, Point};
 use crate::overview::{Overview, Reports};
 use crate::sample::{Plan, Problem, Sample};
+
+/// An open page asks every second.
+const WATCHED_FOR: Duration = Duration::from_secs(3);
 
 /// The console of one job. Clones share their data, which outlives the job's runs.
 #[derive(Clone, Debug)]
@@ -41,6 +44,12 @@ impl Console {
         self.lock().errors.add(None, problem, 1, at_ms);
     }
 
+    /// Whether a page is open, judging by its last request.
+    #[must_use]
+    pub fn is_watched(&self) -> bool {
+        self.lock().asked.is_some_and(|asked| asked.elapsed() < WATCHED_FOR)
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, Store> {
         self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -55,6 +64,8 @@ impl Console {
 pub(crate) struct Store {
     job: String,
     pub plan: Plan,
+    /// When a page last asked for the status.
+    pub asked: Option<Instant>,
     /// When the plan changed, which tells an open page to load it again.
     planned_ms: i64,
     workers: Vec<Reports>,

@@ -66,7 +66,10 @@ function nodeCard(node, isBottleneck, isSelected) {
 /** @type {(model: Model, selected: number) => void} */
 export function drawGraph(model, selected) {
   if (drawn?.plannedMs !== model.planned_ms) drawn = build(model);
-  drawn.slots.forEach((slot, id) => update(slot, [nodeCard(model.nodes[id], id === model.diagnosis.node, id === selected)]));
+  drawn.slots.forEach((slot, id) => {
+    update(slot, [nodeCard(model.nodes[id], id === model.diagnosis.node, id === selected)]);
+    slot.style.setProperty("--letters", String(slot.querySelector(".name")?.textContent?.length ?? 1));
+  });
   for (const { from, to, path } of drawn.edges) {
     const isCongested = to === model.diagnosis.node || model.nodes[to].blocked > BLOCKED_SHARE;
     path.classList.toggle("blocked", isCongested && model.nodes[from].blocked > BLOCKED_SHARE);

@@ -10,6 +10,8 @@ import { clearViews, loadViews, preview, views } from "./views.js";
 import { badge } from "./widgets.js";
 
 const POLL_MS = 1000;
+/** A failure explains a lost connection if it is at most this much older. */
+const FAILURE_MS = 10_000;
 const STATES = {
   running: ["good", "Running"],
   limited: ["good", "Running"],
@@ -20,6 +22,7 @@ const STATES = {
 /** @type {Model | null} */
 let model = null;
 let order = "id";
+let lastAnswerMs = 0;
 /** Ends the pause between two polls. */
 let wake = () => {};
 
@@ -50,7 +53,7 @@ function draw() {
   drawHeader(model, page);
   byId("graph").hidden = page !== "graph" || !node;
   byId("query").hidden = page !== "views";
-  update(byId("summary"), page === "graph" ? summary(model, historyOf(null)) : []);
+  update(byId("summary"), page === "graph" && byId("offline").hidden ? summary(model, historyOf(null)) : []);
   update(byId("page"), PAGES[page](model));
   if (page === "graph" && node) {
     drawGraph(model, node.id);
@@ -67,12 +70,16 @@ function signOut(reason = "") {
   draw();
 }
 
+/** The error that has just ended the job, if any. @param {Model} model */
+const lastFailure = ({ errors }) => errors.find((error) => error.node === null && lastAnswerMs - error.last_ms < FAILURE_MS);
+
 async function refresh() {
   const login = currentLogin();
   try {
     const loaded = await loadModel();
     if (login !== currentLogin()) return;
     model = loaded;
+    lastAnswerMs = Date.now();
     const { page, node } = route();
     if (page === "graph") await Promise.all([loadHistory(null), node && loadHistory(node.id)]);
     if (page === "views") await loadViews();
@@ -81,7 +88,8 @@ async function refresh() {
     if (login !== currentLogin()) return;
     // Repeating a refused login would get this client throttled.
     if (error instanceof ApiError && [401, 403, 429].includes(error.status)) return signOut(error.message);
-    byId("offline").textContent = `${messageOf(error)} Retrying…`;
+    const failure = error instanceof ApiError ? undefined : model && lastFailure(model);
+    byId("offline").textContent = failure ? `The job has failed. ${failure.code}: ${failure.message}` : `${messageOf(error)} Retrying…`;
     byId("offline").hidden = false;
   }
   draw();

@@ -79,12 +79,26 @@ export function checkpoints({ checkpoints: list, total }) {
   ];
 }
 
+/**
+ * A node's link, with what it computes and the tables and views that get its rows.
+ * @type {(model: Model, name: string) => Child}
+ */
+function describeNode({ nodes }, name) {
+  const node = nodes.find((other) => other.name === name);
+  if (!node) return name;
+  const reached = new Set([node.id]);
+  for (const later of nodes) if (later.inputs.some(({ from }) => reached.has(from))) reached.add(later.id);
+  const ends = nodes.filter((end) => reached.has(end.id) && (end.kind === "Sink" || end.kind === "Materialize"));
+  const targets = ends.map((end) => (end.kind === "Sink" ? end.name : end.details[0])).join(", ");
+  return html("div", "", nodeLink(node), targets !== "" && ` for ${targets}`, html("div", "muted", node.details.join("; ")));
+}
+
 /** @param {Model} model */
 export function errors(model) {
   if (model.errors.length === 0) return [empty("No errors", "Failures and rejected rows will be listed here.")];
   return [card("Errors", "Failures and rejected rows, by node and code.", table(model.errors, [
     ["Code", (error) => badge(error.node === null ? "bad" : "warn", error.code)],
-    ["Node", (error) => error.node ?? html("span", "muted", "Whole job")],
+    ["Node", (error) => (error.node === null ? html("span", "muted", "Whole job") : describeNode(model, error.node)), "text"],
     ["Last message", (error) => html("div", "", error.message, html("div", "muted", error.hint ?? null)), "text"],
     ["Count", (error) => count(error.count), "number"],
     ["First (UTC)", (error) => timestamp(error.first_ms)],
