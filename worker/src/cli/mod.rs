@@ -17,7 +17,7 @@ use self::args::{CheckCommand, CheckFormat, Cli, Command, ExplainArgs, InspectSu
 use self::exit::Exit;
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
-use crate::job::{machine, plan_check, slots};
+use crate::job::{checkpoints, machine, plan_check, slots};
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::plan_picture;
@@ -118,7 +118,8 @@ impl Console {
                 if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
-                let notes = [plan.notes.clone(), plan.changed_meanings()].concat();
+                let of_storage = Vec::from_iter(checkpoints::changed_meaning(&plan, &file));
+                let notes = [plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
                 plan_check::notes(&notes, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");

@@ -27,6 +27,25 @@ pub(crate) fn check_allowed(file: &JobFile, directory: Option<&Path>) -> Result<
     Err(Diagnostic::new(Code::InvalidConfig, message).hint("remove spec.storage.checkpoints"))
 }
 
+/// The note for a job with `spec.storage` whose use of a database has changed since such jobs got checkpoints.
+pub(crate) fn changed_meaning(plan: &JobPlan, file: &JobFile) -> Option<Diagnostic> {
+    let is_by_default = !file.chooses_checkpoints
+        && directory(plan, file.replicas, false) != directory(plan, file.replicas, file.has_checkpoint_volume());
+    let change = |node: &NodeSpec| match &node.role {
+        Role::Source(spec) if spec.source.has_slot() => {
+            Some(format!("source `{}` keeps a permanent replication slot", node.name))
+        }
+        Role::Sink(spec) if !spec.sink.is_at_least_once() && plan.connector_of(&node.name) == Some("jdbc") => {
+            Some(format!("sink `{}` needs a table for its commits, or the right to create one", node.name))
+        }
+        _ => None,
+    };
+    let change = plan.graph.nodes.iter().find_map(change).filter(|_| is_by_default)?;
+    let message = format!("spec.storage turns checkpoints on, unlike in version 0.1.0, so {change}");
+    let hint = "set spec.storage.checkpoints to true to remove this note, or to false for a job that starts anew at each restart";
+    Some(Diagnostic::new(Code::ChangedMeaning, message).hint(hint))
+}
+
 /// Whether two values of [`directory`] name the same place.
 pub(crate) fn is_same_directory(a: &Path, b: &Path) -> bool {
     let in_pod = |directory: &Path| Path::new(tiderace_crds::admin::WORK_DIRECTORY).join(directory);

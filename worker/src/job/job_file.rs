@@ -50,6 +50,8 @@ pub struct JobFile {
     pub(crate) replicas: usize,
     /// False if `storage.checkpoints` turns them off.
     pub(crate) allows_checkpoints: bool,
+    /// Whether `storage.checkpoints` is set.
+    pub(crate) chooses_checkpoints: bool,
     /// The pod's folders, if the job has a manifest.
     pub(crate) folders: Option<PodFolders>,
     /// The manifest's `serving`.
@@ -111,6 +113,7 @@ impl JobFile {
             max_parallelism,
             replicas: 1,
             allows_checkpoints: true,
+            chooses_checkpoints: false,
             folders: None,
             serving: None,
         }
@@ -152,6 +155,7 @@ impl JobFile {
         };
         let spec = manifest.job.spec;
         let (folders, allows_checkpoints) = (Some(PodFolders::of(&spec)), spec.allows_checkpoints());
+        let chooses_checkpoints = spec.storage.as_ref().is_some_and(|storage| storage.checkpoints.is_some());
         let resources = spec.resources.unwrap_or_default();
         Ok(Self {
             folders,
@@ -168,6 +172,7 @@ impl JobFile {
             max_parallelism: spec.max_parallelism,
             replicas: (spec.replicas as usize).max(1),
             allows_checkpoints,
+            chooses_checkpoints,
         })
     }
 

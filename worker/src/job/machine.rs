@@ -24,6 +24,11 @@ pub fn memory_peak_bytes() -> Option<u64> {
     kibibytes(&status, "VmHWM:")
 }
 
+/// The memory of this process that the kernel can't take back, unlike pages of files.
+pub(crate) fn memory_held_bytes() -> Option<u64> {
+    kibibytes(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
+}
+
 fn memory_bytes_under(root: &Path) -> Option<u64> {
     let machine = fs::read_to_string(root.join("proc/meminfo")).ok().and_then(|text| kibibytes(&text, "MemTotal:"));
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();

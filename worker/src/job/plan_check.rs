@@ -321,6 +321,22 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_that_changes_what_a_database_needs_gets_a_note() {
+        let jdbc = "'jdbc', url = 'jdbc:postgresql://127.0.0.1/d', 'table-name' = 'o', username = 'u'";
+        let note = |connector: &str, spec| {
+            let sql = format!("{SOURCE}CREATE TABLE o (a INT) WITH (connector = {connector}); INSERT INTO o SELECT a FROM t;");
+            let file =
+                JobFile::from_manifest(SourceText { name: "job".to_owned(), text: manifest(&sql, spec).to_string() }).unwrap();
+            let plan = planning::plan_for_workers(&file, &Given::default(), 1, 1).unwrap();
+            checkpoints::changed_meaning(&plan, &file).map(|note| note.message)
+        };
+        assert!(note(jdbc, json!({"storage": {"size": "1Gi"}})).unwrap().contains("sink `o` needs a table"));
+        assert_eq!(note(jdbc, json!({"storage": {"size": "1Gi", "checkpoints": true}})), None);
+        assert_eq!(note(jdbc, json!({})), None);
+        assert_eq!(note("'print'", json!({"storage": {"size": "1Gi"}})), None);
+    }
+
+    #[test]
     fn a_sink_that_cannot_have_the_requested_checkpoints_is_an_error() {
         let checked = reply(&format!(
             "SET 'checkpoint.directory' = 'j'; {SOURCE}

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use tiderace_console::SAMPLE_INTERVAL;
 use tiderace_engine::connect::Secrets;
-use tiderace_engine::error::Result;
+use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{Job, ViewFeed};
 
@@ -48,6 +48,10 @@ impl<'a> Listening<'a> {
     fn announce(&mut self, is_running: bool, format: LogFormat) -> Option<String> {
         (!std::mem::replace(&mut self.is_announced, true))
             .then(|| self.listen.announcement(self.name, self.plan, is_running, format))
+    }
+
+    pub fn show_failure(&self, error: &Diagnostic) {
+        self.server.show_last_failure(&self.secrets.redact_diagnostic(error.clone()));
     }
 
     /// Serves a job that has finished, until a signal arrives.

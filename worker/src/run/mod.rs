@@ -134,6 +134,9 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     let resumed = restore.as_ref().and_then(Restore::stored).map(StoredCheckpoint::version);
     let running = Running::start(&plan, options, feed);
     let (summary, left_out, outcome) = drive(console, &file, &plan, &running, Startup::new(resumed), &events, listening.as_mut());
+    if let (Some(listening), Outcome::Failed(error)) = (&listening, &outcome) {
+        listening.show_failure(error);
+    }
     drop(listening.take_if(|_| summary.ending != Ending::Finished));
     // What is left was for a start that has failed; the next one would remove it, too.
     drop(target.as_ref().map(discard));

@@ -30,6 +30,7 @@ use crate::job::connectors::gist;
 use crate::job::counters::without_state;
 use crate::job::group::{Group, Refusals, RunEnd};
 use crate::job::slots::Slots;
+use crate::job::{machine, pod_memory};
 
 /// How often a job is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -667,12 +668,16 @@ impl Host {
         let mut opened: Option<Instant> = None;
         let mut waits = crate::job::connectors::Waits::default();
         let (mut awaited, mut own_end, sinks) = (None, None, graph.sinks());
+        let available_bytes = machine::memory_available_bytes();
         while !job.is_settled() {
             self.note_missing_output(&sinks);
             let connectors = job.connectors();
             self.warn(&waits.changes(&connectors));
             if own_end.is_none() && !self.is_asked_to_stop() {
                 own_end = lock(&self.facts).retry.as_mut().and_then(|retry| retry.end_for_new_secrets(&connectors));
+            }
+            if let (None, Some(held), Some(available)) = (&own_end, machine::memory_held_bytes(), available_bytes) {
+                own_end = pod_memory::filled_by_state(&job.progress().cores, held, available).map(RunEnd::Failed);
             }
             if group.must_abort() || own_end.is_some() {
                 job.abort();

@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use tiderace_crds::admin::Problem;
 use tiderace_crds::admin::v1::PlanCheckReply;
+use tiderace_crds::admin::{OUTAGE_MARK, Problem};
+use tiderace_engine::error::{Code, Diagnostic};
 
 use crate::job::plan_check;
 
@@ -14,6 +15,11 @@ pub(crate) const TERMINATION_BYTES_MAX: usize = 4096;
 /// Writes `problems`, a line each, the code first. Without the file (outside of a pod) nothing is written.
 pub(crate) fn write_problems(path: &Path, problems: &[Problem]) {
     write(path, &problems_text(problems));
+}
+
+fn is_outage(problem: &Problem) -> bool {
+    let error = |code| Diagnostic { hint: problem.hint.clone(), ..Diagnostic::new(code, "") };
+    Code::ALL.iter().any(|code| code.to_string() == problem.code && error(*code).is_outage())
 }
 
 /// Writes the answer of a plan check, with as many of its errors as fit.
@@ -31,6 +37,9 @@ fn problems_text(problems: &[Problem]) -> String {
     let mut text = String::new();
     for problem in problems {
         let _infallible = write!(text, "{}", problem.code);
+        if is_outage(problem) {
+            text.push_str(OUTAGE_MARK);
+        }
         if let (Some(line), Some(column)) = (problem.line, problem.column) {
             let _infallible = write!(text, " line {line}, column {column}");
         }

@@ -81,6 +81,14 @@ impl Server {
         self.record_failure(jiff::Timestamp::now().as_millisecond(), &Diagnostic::new(Code::RunInterrupted, reason));
     }
 
+    /// Records the error that ends the process, and gives an open console the time to fetch it.
+    pub fn show_last_failure(&self, error: &Diagnostic) {
+        self.record_failure(jiff::Timestamp::now().as_millisecond(), error);
+        if self.console.is_watched() {
+            std::thread::sleep(2 * tiderace_console::SAMPLE_INTERVAL);
+        }
+    }
+
     pub fn record_failure(&self, at_ms: i64, error: &Diagnostic) {
         self.console.record_failure(at_ms, samples::problem(error));
     }

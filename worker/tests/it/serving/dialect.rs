@@ -27,11 +27,15 @@ fn first_column(job: &Served, sql: &str) -> (String, u32) {
     (String::from_utf8_lossy(&body[2..end]).into(), u32::from_be_bytes(body[end + 7..end + 11].try_into().unwrap()))
 }
 
-/// The expected values are those of PostgreSQL 15.
 #[test]
 fn values_and_names_are_those_of_postgresql() {
     let folder = tempfile::tempdir().unwrap();
-    let job = start(&folder);
+    let (job, judge) = (start(&folder), crate::workers::postgres::Server::start());
+    judge.run(
+        "sql",
+        r#"CREATE TABLE accounts AS SELECT 123456789.12 AS balance, '2026-06-01 10:00:00Z'::timestamptz AS seen,
+             ARRAY['a', 'b c'] AS tags, '"12"'::json AS doc"#,
+    );
     for (expression, value, name) in [
         ("CAST(balance AS float)", "123456789.12", "balance"),
         ("a.seen::text", "2026-06-01 12:00:00+02", "seen"),
@@ -45,15 +49,32 @@ fn values_and_names_are_those_of_postgresql() {
         ("ARRAY(SELECT balance FROM accounts)", "{123456789.12}", "array"),
         ("CASE WHEN balance > 0 THEN 1 END", "1", "case"),
         ("1::int", "1", "int4"),
+        ("1 AS Total", "1", "total"),
+        (r#"1 AS "Total""#, "1", "Total"),
+        (r#"'{"a": [5]}'::json #>> '{a,0}'"#, "5", "?column?"),
         (r"regexp_count('a' || chr(10), '.')", "2", "regexp_count"),
     ] {
         let sql = format!("SELECT {expression} FROM accounts a");
         assert_eq!((job.query(&sql), first_column(&job, &sql).0), (Ok(vec![value.to_owned()]), name.to_owned()), "{sql}");
+        let judged = judge.run("sql", &format!("SET TIME ZONE 'Europe/Berlin';\n\\t off\n\\pset footer off\n{sql};"));
+        assert!(judged.trim_end().ends_with(&format!("{name}\n{value}")), "PostgreSQL gives {judged} for {sql}");
     }
     assert_eq!(first_column(&job, "SELECT row_number() OVER () AS place FROM accounts"), ("place".to_owned(), 20));
     assert_eq!(first_column(&job, "SELECT doc::text FROM accounts").1, 25);
     assert_eq!(first_column(&job, "SELECT * FROM (SELECT count(*) FROM accounts) c").0, "count");
     assert!(job.query("SELECT 'a' || chr(0)").is_err());
+}
+
+#[test]
+fn a_posted_row_that_fails_is_skipped() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = format!("{JOB} CREATE MATERIALIZED VIEW shares AS SELECT (6 / balance)::int AS n FROM input;");
+    let job = Served::start(folder.path(), &sql, &["--checkpoint-dir=c"]);
+    assert_eq!(
+        [r#"{"balance": 0}"#, r#"{"balance": "x"}"#, r#"{"balance": 2}"#].map(|row| job.post("input", row).0),
+        [200, 400, 200]
+    );
+    job.await_rows("SELECT n FROM shares", &["3"]);
 }
 
 #[test]

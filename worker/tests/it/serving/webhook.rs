@@ -385,7 +385,7 @@ fn following_the_hint_for_a_row_that_fails_a_query_loses_no_row() {
     let folder = tempfile::tempdir().unwrap();
     let sql = "CREATE TABLE t (a INT, unread STRING) WITH ('connector' = 'webhook', 'format' = 'csv');
                CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n, sum(100 / a) AS total FROM t;";
-    let mut job = Served::start(folder.path(), sql, &[CHECKPOINTS]);
+    let mut job = Served::start(folder.path(), &format!("SET 'on_error' = 'fail'; {sql}"), &[CHECKPOINTS]);
     assert_eq!(answer(to(&job, "t").body("1")).0, 200);
     let _may_fail_before_answering = send(to(&job, "t").body("4,x\n0,y\n5,z"));
     until("the job to fail", || job.child.try_wait().unwrap().ok_or_else(|| job.log()));

@@ -16,7 +16,7 @@ mod mongodb;
 mod orders;
 pub(crate) mod pods;
 #[cfg(feature = "postgres")]
-mod postgres;
+pub(crate) mod postgres;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod redis;
 mod s3_files;

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{FAST_CHECKPOINTS, holds, next_port_slot, signal, until};
 
-pub(super) struct Server {
+pub(crate) struct Server {
     pub home: TempDir,
     pub port: u16,
 }
