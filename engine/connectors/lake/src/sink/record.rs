@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{ACCEPT_LOSS, RunCheckpoints};
+use tiderace_connect::table_files;
 
 use super::declared::Declared;
 use crate::table::Snapshot;
@@ -21,6 +22,9 @@ pub(super) struct TableRecord {
     job: String,
     target: String,
     pub table_id: String,
+    /// The sink that has written it; `None` in older records.
+    #[serde(default)]
+    pub sink: Option<String>,
     /// The last checkpoint whose commit the table has confirmed.
     #[serde(default)]
     confirmed: AtomicU64,
@@ -40,9 +44,18 @@ impl TableRecord {
         Ok((record.job == checkpoints.job && record.target == declared.table.name()).then_some(Self { location, ..record }))
     }
 
+    /// The record that the sink had under an earlier name.
+    pub fn before_rename(declared: &Declared, checkpoints: &RunCheckpoints) -> Result<Option<Self>> {
+        let (others, location) = (table_files::read_in_other_tables(&checkpoints.folder, FILE)?, location(checkpoints)?);
+        let mut records = others.iter().filter_map(|text| serde_json::from_str::<Self>(text).ok());
+        let record = records.find(|record| record.job == checkpoints.job && record.target == declared.table.name());
+        Ok(record.map(|record| Self { location, ..record }))
+    }
+
     pub fn create(declared: &Declared, checkpoints: &RunCheckpoints, snapshot: &dyn Snapshot) -> Result<Self> {
         let (job, target, table_id) = (checkpoints.job.clone(), declared.table.name(), snapshot.table_id().to_owned());
-        let record = Self { job, target, table_id, confirmed: AtomicU64::new(0), location: location(checkpoints)? };
+        let sink = Some(declared.name.clone());
+        let record = Self { job, target, table_id, sink, confirmed: AtomicU64::new(0), location: location(checkpoints)? };
         record.confirm(declared, 0).map(|()| record)
     }
 

@@ -4,6 +4,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::JobRun;
 
 use super::declared::Declared;
+use super::names;
 use super::record::TableRecord;
 use super::stamps::Stamps;
 use crate::table::{At, SnapshotRef};
@@ -12,8 +13,13 @@ use crate::table::{At, SnapshotRef};
 pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) -> Result<(SnapshotRef, Option<TableRecord>)> {
     let resumed = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
     let mut record = resumed.map(|checkpoints| TableRecord::load(declared, checkpoints)).transpose()?.flatten();
+    let renamed = resumed.filter(|_| record.is_none());
+    let earlier = renamed.map(|checkpoints| TableRecord::before_rename(declared, checkpoints)).transpose()?.flatten();
     let found = declared.table.load(At::Latest)?;
-    if record.as_ref().is_some_and(|record| Some(record.table_id.as_str()) != found.as_ref().map(|snapshot| snapshot.table_id()))
+    if record
+        .as_ref()
+        .or(earlier.as_ref())
+        .is_some_and(|record| Some(record.table_id.as_str()) != found.as_ref().map(|snapshot| snapshot.table_id()))
     {
         return Err(declared.replaced());
     }
@@ -21,10 +27,13 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     let marker = snapshot.marker(marker_key)?;
     check_marker(declared, marker, resumed.map_or(0, |checkpoints| checkpoints.version))?;
     record.as_ref().map_or(Ok(()), |record| record.check(declared, &*snapshot, marker))?;
+    if let (Some(checkpoints), Some(earlier @ TableRecord { sink: Some(sink), .. })) = (renamed, &earlier) {
+        earlier.check(declared, &*snapshot, snapshot.marker(&names::marker_key(&checkpoints.job, sink))?)?;
+    }
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
     let snapshot = declared.evolve(snapshot)?;
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
-        if declared.has_key() && !snapshot.files()?.is_empty() {
+        if earlier.is_none() && declared.has_key() && !snapshot.files()?.is_empty() {
             let table = declared.table.name();
             tracing::warn!(sink = declared.name, "{table} already has rows; keys that this job does not write stay in it");
         }

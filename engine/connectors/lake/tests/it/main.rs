@@ -3,6 +3,7 @@
 
 #[path = "../../../../tests/it/worker_connectors/group.rs"]
 mod group;
+mod random_events;
 mod sinks;
 mod sources;
 mod support;

@@ -117,7 +117,7 @@ fn streaming(lake: &Lake) -> Lake {
 }
 
 /// Reads the snapshot, then follows commits.
-fn followed(lake: &Lake) -> Lake {
+pub fn followed(lake: &Lake) -> Lake {
     match lake.format {
         Format::Delta => streaming(lake),
         Format::Iceberg => streaming(lake).with("starting-strategy", "TABLE_SCAN_THEN_INCREMENTAL"),
