@@ -13,6 +13,7 @@
 //! and the kubelet restarts it.
 
 mod admin;
+mod allocator;
 pub(crate) mod answer;
 mod clients;
 mod credentials;
@@ -112,6 +113,7 @@ impl Requests {
 
 /// Serves until a signal arrives or the job fails.
 pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
+    allocator::fit_to_container();
     let hidden = Hidden::default();
     let exporter = match log::start(&arguments, hidden.clone()) {
         Ok(exporter) => exporter,
