@@ -27,6 +27,7 @@ use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanVersion;
 use crate::time::Zone;
 use crate::workarounds::compared_floats::normalized_plan;
+use crate::workarounds::{filter_by_name, projection_below_limit};
 
 /// A state for one partition, so that rows stay in order. Use [`physical`] to run a plan with it.
 pub(crate) fn session_state(
@@ -47,7 +48,7 @@ pub(crate) fn session_state(
         .with_expr_planners(planners)
         .with_relation_planners(vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(unnest::UnnestPlanner)])
         .with_type_planner(Arc::new(TideraceTypes))
-        .with_physical_optimizer_rules(crate::workarounds::projection_below_limit::rules())
+        .with_physical_optimizer_rules(filter_by_name::without_pushdown(projection_below_limit::rules()))
         .with_default_features();
     if let Some(environment) = environment {
         builder = builder.with_runtime_env(environment);

@@ -11,6 +11,7 @@ pub(crate) mod declared_not_null;
 pub(crate) mod distinct_pairs;
 pub(crate) mod distinct_xor;
 pub(crate) mod empty_subquery;
+pub(crate) mod filter_by_name;
 pub(crate) mod filter_pushdown;
 pub(crate) mod long_product;
 pub(crate) mod null_safe_keys;
