@@ -499,6 +499,14 @@ spec:
                   upgrades and on deletion. Cluster only.'
                 nullable: true
                 properties:
+                  deletionPolicy:
+                    description: What happens to a snapshot's data when the object
+                      is deleted.
+                    enum:
+                    - Delete
+                    - Retain
+                    nullable: true
+                    type: string
                   keep:
                     description: How many scheduled snapshots to keep, and how many
                       of those from before upgrades. Defaults to 3.
