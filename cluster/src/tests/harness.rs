@@ -334,7 +334,7 @@ pub fn steps(checkpoints: u64) -> Vec<(Phase, Command)> {
     steps.push((Phase::Restore, Command::Restored { now_us: 1, digests: Vec::new() }));
     for version in 1..=checkpoints {
         let part = Part { cores: vec![CorePart { version, checksum: Some(7) }], ..Part::default() };
-        steps.push((Phase::Run, Command::Prepared { version, part, time_us: 1, ending: None }));
+        steps.push((Phase::Run, Command::Prepared { version, part, time_us: 1, ending: None, withheld: Vec::new() }));
         steps.extend(publish(version));
     }
     steps

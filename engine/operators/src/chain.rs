@@ -500,12 +500,6 @@ impl ChainOperator {
         self
     }
 
-    /// Tells this chain's saved numbers from those of one that an edit has replaced.
-    fn fingerprint(&self) -> u64 {
-        let exprs = self.chain.steps.iter().flat_map(Step::expressions);
-        crate::key::hash(exprs.map(ToString::to_string).collect::<String>().as_bytes())
-    }
-
     /// Puts `hint` before the hint of an error that ends the job.
     #[must_use]
     pub fn with_hint(self, hint: Option<String>) -> Self {
@@ -537,27 +531,21 @@ impl Operator for ChainOperator {
         self.failures.settle(mark, cx.rows).map_err(|error| self.explained(error))
     }
 
+    fn withheld_rows(&self) -> Option<(i64, Code)> {
+        self.failures.withheld.as_ref()?.rows()
+    }
+
     fn save(&self) -> Vec<u64> {
-        match &self.failures.withheld {
-            Some(Withheld { count: count @ 1.., code: Some(code), .. }) => {
-                vec![self.fingerprint(), count.cast_unsigned(), *code as u64]
-            }
-            _ => Vec::new(),
-        }
+        self.failures.withheld.iter().flat_map(Withheld::save).collect()
     }
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
-        let own = self.fingerprint();
-        if let (Some(withheld), [fingerprint, count, code]) = (&mut self.failures.withheld, saved)
-            && *fingerprint == own
-        {
-            (withheld.count, withheld.code) = (count.cast_signed(), Code::ALL.iter().copied().find(|of| *of as u64 == *code));
-        }
+        self.failures.withheld.iter_mut().for_each(|withheld| *withheld = Withheld::restored(saved));
         Ok(())
     }
 
-    /// The count of withheld rows is dropped, as it is unknown which cores will see their retractions.
-    fn redistribute(&mut self, _from: StatePart<'_>, _to: &mut Redistribution<'_>) -> Result<()> {
+    fn redistribute(&mut self, from: StatePart<'_>, to: &mut Redistribution<'_>) -> Result<()> {
+        Withheld::redistribute(from.saved, 0, to);
         Ok(())
     }
 }

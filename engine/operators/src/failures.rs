@@ -5,6 +5,9 @@
 //!
 //! A row of a changing result may also be replaced in a later epoch, as when a sum is 0 for a while. Where a failure would end
 //! the job, such a row is withheld and counted instead, and ends the job only if it is still there when the input ends.
+//!
+//! After a rescale, a row may be retracted on another core than the one that has counted it. Only the sum of all cores' counts
+//! has a meaning then, and the runtime checks it with the last checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,7 @@ use arrow::array::RecordBatch;
 use super::{EpochMark, Progress, RowAccounts, RowPolicy, SLICE_ROWS, Watermark};
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
-use crate::state::{RowFormat, Rows};
+use crate::state::{Redistribution, RowFormat, Rows};
 
 /// Maximum bytes held per node and core. Further rows go to the row policy at once.
 const HELD_BYTES_MAX: usize = 16 << 20;
@@ -21,13 +24,22 @@ const HELD_BYTES_MAX: usize = 16 << 20;
 /// How many withheld rows are kept for the error at the end. The others are only counted.
 const EXAMPLES_MAX: usize = 64;
 
+/// The error of a withheld row whose values are no longer known.
+#[must_use]
+pub fn in_final_result(code: Code, node: &str) -> Rejected {
+    let message = format!("{} in a row of the final result", code.title().to_lowercase());
+    Rejected { code, message, origin: node.to_owned(), position: None, raw: String::new() }
+}
+
 /// The rows that are withheld beyond their epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Withheld {
     /// Their net weight.
-    pub count: i64,
+    count: i64,
     /// Of the last one.
-    pub code: Option<Code>,
+    code: Option<Code>,
+    /// Whether `count` is only a term of the sum over all cores.
+    is_shared: bool,
     examples: BTreeMap<Vec<u8>, Rejected>,
 }
 
@@ -45,20 +57,43 @@ impl Withheld {
         accounts.count(bad);
     }
 
-    fn end(&mut self, accounts: &mut RowAccounts) -> Result<()> {
-        let Some(code) = self.code.filter(|_| self.count > 0) else { return Ok(()) };
-        let unknown = || {
-            let (message, origin) = (code.title().to_lowercase(), accounts.node.clone());
-            Rejected {
-                code,
-                message: format!("{message} in a row of the final result"),
-                origin,
-                position: None,
-                raw: String::new(),
-            }
-        };
-        let bad = self.examples.pop_first().map_or_else(unknown, |(_, bad)| bad);
-        accounts.reject(bad)
+    fn end_epoch(&mut self, is_last: bool, accounts: &mut RowAccounts) -> Result<()> {
+        if !self.is_shared {
+            // A row may be retracted that was skipped under an earlier policy.
+            self.count = self.count.max(0);
+        }
+        let Some((_, code)) = self.rows().filter(|(count, _)| is_last && *count > 0) else { return Ok(()) };
+        match self.examples.pop_first() {
+            Some((_, bad)) => accounts.reject(bad),
+            None if self.is_shared => Ok(()),
+            None => accounts.reject(in_final_result(code, &accounts.node)),
+        }
+    }
+
+    /// See [`crate::Operator::withheld_rows`].
+    pub(crate) fn rows(&self) -> Option<(i64, Code)> {
+        self.code.filter(|_| self.count != 0).map(|code| (self.count, code))
+    }
+
+    pub(crate) fn save(&self) -> Vec<u64> {
+        let code = self.code.filter(|_| self.count != 0 || self.is_shared);
+        code.map_or_else(Vec::new, |code| vec![self.count.cast_unsigned(), code as u64, self.is_shared.into()])
+    }
+
+    pub(crate) fn restored(saved: &[u64]) -> Self {
+        let [count, code, is_shared] = *saved else { return Self::default() };
+        let code = Code::ALL.iter().copied().find(|known| *known as u64 == code);
+        Self { count: count.cast_signed(), code, is_shared: is_shared != 0, examples: BTreeMap::new() }
+    }
+
+    /// Adds an old core's count to that of the first new core. Its numbers follow `offset` others.
+    pub(crate) fn redistribute(saved: &[u64], offset: usize, to: &mut Redistribution<'_>) {
+        let Some((count, code)) = Self::restored(saved.get(offset..).unwrap_or_default()).rows() else { return };
+        for (core, part) in to.parts.iter_mut().enumerate() {
+            let known = Self::restored(&part.saved.split_off(offset)).count;
+            let count = known.saturating_add(if core == 0 { count } else { 0 });
+            part.saved.extend(Self { count, code: Some(code), is_shared: true, examples: BTreeMap::new() }.save());
+        }
     }
 }
 
@@ -105,11 +140,10 @@ impl Failures {
         if let Some(withheld) = self.withheld.as_mut().filter(|_| accounts.policy == RowPolicy::Fail) {
             self.bytes = 0;
             std::mem::take(&mut self.held).into_iter().for_each(|(row, (weight, bad))| withheld.add(row, weight, bad, accounts));
-            // After a rescale, a row may be retracted that was withheld elsewhere.
-            withheld.count = withheld.count.max(0);
-            let is_end = mark.last && mark.watermark == Watermark::MAX;
-            return if is_end { withheld.end(accounts) } else { Ok(()) }.map(|()| Progress::Done);
+            return withheld.end_epoch(mark.last && mark.watermark == Watermark::MAX, accounts).map(|()| Progress::Done);
         }
+        // The policy has changed, and retractions are no longer counted.
+        self.withheld.iter_mut().for_each(|withheld| *withheld = Withheld::default());
         for _ in 0..SLICE_ROWS {
             let Some(mut first) = self.held.first_entry() else {
                 self.bytes = 0;

@@ -41,6 +41,8 @@ pub mod window;
 use tiderace_base::{batch, error, ids, key, route, time, types};
 use tiderace_connect::{connect, format};
 
+#[doc(hidden)]
+pub use failures::in_final_result;
 pub use operator::{
     Combiner, LastRejected, OpCx, Operator, Output, PORT_LATE, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, RowPolicy,
     SLICE_BYTES, SLICE_ROWS, rejected_schema,

@@ -122,6 +122,12 @@ pub trait Operator: Send {
         None
     }
 
+    /// This core's term in the count of rows that are withheld because an expression fails for them, and their error.
+    #[doc(hidden)]
+    fn withheld_rows(&self) -> Option<(i64, crate::error::Code)> {
+        None
+    }
+
     /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<crate::lookup::LookupCounts> {
         None

@@ -43,7 +43,7 @@ pub(crate) fn lower(plan: &StreamPlan) -> Result<Graph> {
 }
 
 /// Whether a node reads rows that the job has computed and may replace. A bad row of a source's own changes stays an error.
-fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
+pub(crate) fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
     let changes = |node: &StreamNode| node.changes != ChangeKind::Append;
     let passes_rows = |node: &StreamNode| {
         use StreamOp as O;

@@ -60,6 +60,8 @@ crate::replicated! {
             time_us: i64,
             /// Set if its cores have ended. It then reports their files again with each later checkpoint.
             ending: Option<Ending>,
+            /// What its cores that have ended still withhold.
+            withheld: Vec<WithheldRows>,
         },
         /// Its cores have ended, in a job without checkpoints.
         Drained(Ending),
@@ -73,6 +75,16 @@ crate::replicated! {
         Assign(Lease),
         /// Completes the part that it has just reported, or one of a checkpoint that it has brought to the run.
         Pieces(Box<Pieces>),
+    }
+
+    /// Rows of a node for which an expression fails. A worker may have seen only their retractions.
+    pub struct WithheldRows {
+        /// The node's name.
+        pub node: String,
+        /// Their net weight.
+        pub count: i64,
+        /// Their error code.
+        pub code: u16,
     }
 
     /// What a worker brings to a run.

@@ -18,7 +18,7 @@ mod state;
 mod model;
 
 pub use checkpoint::{Batch, Checkpoint, CorePart, Ending, Part, SinkRecord};
-pub use command::{Cause, Command, Join, Proposal, StopReason, Ticket};
+pub use command::{Cause, Command, Join, Proposal, StopReason, Ticket, WithheldRows};
 pub use lease::{Lease, Presence};
 pub use log::{LocalLog, Log};
 pub use network::{FRAME_BYTES_MAX, LinkError, Links, Network, Receiver};

@@ -396,7 +396,7 @@ impl World {
         let ending = if end == INPUT { Some(Ending::Finished) } else { state.stop.as_ref().map(|_| Ending::Stopped) };
         // A stop reaches all cores at the same cut.
         let ending = ending.filter(|ending| *ending == Ending::Finished || self.stops_at(state));
-        (Command::Prepared { version, part, time_us: 0, ending }, piece, start..end)
+        (Command::Prepared { version, part, time_us: 0, ending, withheld: Vec::new() }, piece, start..end)
     }
 
     /// Whether the stop was known when the previous checkpoint completed.

@@ -131,7 +131,7 @@ mod tests {
         for worker in [0, 1] {
             let mut part = large("z");
             let entries = part.reduce(worker, 1000);
-            apply(&mut state, worker, Command::Prepared { version: 3, part, time_us: 0, ending: None });
+            apply(&mut state, worker, Command::Prepared { version: 3, part, time_us: 0, ending: None, withheld: Vec::new() });
             entries.into_iter().for_each(|entry| apply(&mut state, worker, Command::Pieces(Box::new(entry))));
         }
         assert_eq!(state.checkpoint.unwrap().parts, [large("z"), large("z")]);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Cause, Checkpoint, Command, Ending, Join, Lease, Part, Proposal, StopReason, Ticket};
+use crate::{Cause, Checkpoint, Command, Ending, Join, Lease, Part, Proposal, StopReason, Ticket, WithheldRows};
 
 crate::replicated! {
     /// What the workers of a job agree on.
@@ -83,6 +83,7 @@ crate::replicated! {
         time_us: i64,
         ending: Option<Ending>,
         digests: Vec<(String, u64)>,
+        withheld: Vec<WithheldRows>,
     }
 
     /// How a run ended, or why it didn't start.
@@ -109,6 +110,8 @@ crate::replicated! {
             /// A worker that differs from worker 0.
             worker: u16,
         },
+        /// All input was read, but these rows of the result cannot be computed.
+        RowsFailed(WithheldRows),
     }
 }
 
@@ -245,8 +248,8 @@ impl State {
                 self.next_cut = self.next_cut.max(next_cut);
             }
             (Phase::Restore, Command::Restored { now_us, digests }) => (member.time_us, member.digests) = (now_us, digests),
-            (Phase::Run, Command::Prepared { version: prepared, part, time_us, ending }) if prepared == version + 1 => {
-                (member.part, member.time_us, member.ending) = (part, time_us, ending);
+            (Phase::Run, Command::Prepared { version: prepared, part, time_us, ending, withheld }) if prepared == version + 1 => {
+                (member.part, member.time_us, member.ending, member.withheld) = (part, time_us, ending, withheld);
             }
             (Phase::Run, Command::Pieces(pieces)) if member.part.awaited().is_some() => member.part.fill(&pieces),
             (Phase::Store, Command::Pieces(pieces)) => {
@@ -415,6 +418,11 @@ impl State {
             // A job without checkpoints has drained.
             return ended.map_or(Ok(Phase::Run), Err);
         }
+        if ended == Some(Outcome::Finished)
+            && let Some(rows) = self.withheld()
+        {
+            return Err(Outcome::RowsFailed(rows));
+        }
         let times = self.members.iter().map(|member| member.time_us);
         let time_us = times.chain(self.checkpoint.iter().map(|checkpoint| checkpoint.time_us)).max().unwrap_or(i64::MIN);
         self.checkpoint = Some(Checkpoint {
@@ -428,6 +436,16 @@ impl State {
             parts: Part::gather(self.members.iter_mut().map(|member| std::mem::take(&mut member.part)).collect()),
         });
         Ok(Phase::Store)
+    }
+
+    /// The first node's rows that no worker has retracted.
+    fn withheld(&self) -> Option<WithheldRows> {
+        let mut sums = BTreeMap::new();
+        for rows in self.members.iter().flat_map(|member| &member.withheld) {
+            let sum = sums.entry(&rows.node).or_insert_with(|| WithheldRows { count: 0, ..rows.clone() });
+            sum.count = sum.count.saturating_add(rows.count);
+        }
+        sums.into_values().find(|rows| rows.count > 0)
     }
 
     /// The outcome, once the cores of all workers have ended.
@@ -472,4 +490,38 @@ fn newest_by_revision(joins: &[Join]) -> Vec<(String, Checkpoint)> {
         }
     }
     newest.into_iter().map(|(name, checkpoint)| (name.clone(), checkpoint.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::CorePart;
+
+    /// The state after two workers have read all input, and withhold these numbers of rows.
+    fn finished_with(counts: [i64; 2]) -> State {
+        let mut state = State::new(2);
+        let mut report = |command: &dyn Fn(usize) -> Command| {
+            (0..2).for_each(|at| state.apply(Proposal { worker: at as u16, ticket: Ticket::default(), command: command(at) }));
+        };
+        report(&|_| Command::Join(Box::new(Join { cores: 1, vnodes: 2, ..Join::default() })));
+        report(&|_| Command::Stored { version: 0 });
+        report(&|_| Command::Published { version: 0, next_cut: 0 });
+        report(&|_| Command::Restored { now_us: 0, digests: Vec::new() });
+        report(&|at| Command::Prepared {
+            version: 1,
+            part: Part { cores: vec![CorePart { version: 1, checksum: None }], ..Part::default() },
+            time_us: 0,
+            ending: Some(Ending::Finished),
+            withheld: vec![WithheldRows { node: "ratio".to_owned(), count: counts[at], code: 2002 }],
+        });
+        state
+    }
+
+    #[test]
+    fn the_last_checkpoint_is_committed_only_if_every_withheld_row_was_retracted_by_some_worker() {
+        assert_eq!(finished_with([3, -3]).version(), 1);
+        let failed = finished_with([3, -2]);
+        assert_eq!(failed.version(), 0);
+        assert!(matches!(failed.last_outcome, Some(Outcome::RowsFailed(WithheldRows { count: 1, .. }))));
+    }
 }

@@ -1,11 +1,12 @@
 //! Rows of changing results for which an expression fails only for a while.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tiderace_engine::Pipeline;
 use tiderace_engine::embed::to_serde;
-use tiderace_engine::error::Code;
+use tiderace_engine::error::{Code, Diagnostics};
 
 const SALES: &str = "CREATE TABLE sales (shop STRING, profit INT, price INT) WITH (connector = 'memory');
     CREATE VIEW sums AS SELECT shop, sum(profit) AS profit, sum(price) AS price FROM sales GROUP BY shop;
@@ -32,21 +33,50 @@ fn a_row_that_fails_until_its_next_change_is_withheld() {
     }
 }
 
-#[test]
-fn a_row_that_still_fails_at_the_end_ends_the_job_also_after_a_restart() {
-    for (query, restarts) in QUERIES.into_iter().map(|query| (query, false)).chain([(QUERIES[0], true)]) {
-        let folder = tempfile::tempdir().unwrap();
-        let start = || {
-            let builder = Pipeline::builder(&format!("{SALES} {query}")).checkpoints(folder.path());
-            builder.checkpoint_interval(Duration::from_millis(50)).start().unwrap()
-        };
-        let mut job = start();
-        sell(&job, -5, 0);
-        if restarts {
-            job.stop().unwrap();
-            drop(job);
-            job = start();
-        }
-        assert_eq!(job.finish().unwrap_err().code, Code::DivisionByZero, "{query}");
+fn start(folder: &Path, query: &str, cores: usize) -> Result<Pipeline, Diagnostics> {
+    let builder = Pipeline::builder(&format!("{SALES} {query}")).checkpoints(folder).cores(cores);
+    builder.checkpoint_interval(Duration::from_millis(50)).start()
+}
+
+/// Runs the job on each number of cores in turn. All shops begin with a row that fails, and all but `left` get a price at the end.
+fn finish(query: &str, cores: &[usize], left: usize) -> Result<(), Code> {
+    let folder = tempfile::tempdir().unwrap();
+    let push = |job: &Pipeline, first: usize, price: i64| {
+        let rows = Vec::from_iter((first..12).map(|shop| json!({"shop": shop.to_string(), "profit": 30, "price": price})));
+        job.input("sales").unwrap().push_rows(&rows).unwrap();
+        job.flush().unwrap();
+    };
+    let mut job = start(folder.path(), query, cores[0]).unwrap();
+    push(&job, 0, 0);
+    for cores in &cores[1..] {
+        job.stop().unwrap();
+        drop(job);
+        job = start(folder.path(), query, *cores).unwrap();
     }
+    push(&job, left, 100);
+    job.finish().map(drop).map_err(|error| error.code)
+}
+
+#[test]
+fn only_a_row_that_still_fails_at_the_end_ends_the_job_also_after_restarts_and_rescales() {
+    for query in QUERIES {
+        for cores in [&[2][..], &[2, 2], &[1, 3, 3], &[3, 2, 1]] {
+            assert_eq!(finish(query, cores, 0), Ok(()), "{query} on {cores:?}");
+            assert_eq!(finish(query, cores, 1), Err(Code::DivisionByZero), "{query} on {cores:?}");
+        }
+    }
+}
+
+#[test]
+fn an_edit_that_needs_a_withheld_row_is_refused_unless_it_guards_the_expression() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = start(folder.path(), QUERIES[0], 1).unwrap();
+    sell(&job, -5, 0);
+    job.stop().unwrap();
+    drop(job);
+    let refusal = start(folder.path(), &QUERIES[0].replace("100", "200"), 1).unwrap_err().to_string();
+    assert!(refusal.contains("division by zero in a stored row"), "{refusal}");
+    let job = start(folder.path(), &QUERIES[0].replace("/ price", "/ nullif(price, 0)"), 1).unwrap();
+    assert_eq!(sell(&job, 0, 0), [json!({"n": null})]);
+    job.finish().unwrap();
 }

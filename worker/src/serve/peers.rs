@@ -168,6 +168,7 @@ fn outcome_text(outcome: &Outcome) -> String {
         Outcome::Mismatch(how) => how.clone(),
         Outcome::StateLost => "no volume has the job's checkpoint".to_owned(),
         Outcome::InputDiffers { node, worker } => format!("workers 0 and {worker} see different input for `{node}`"),
+        Outcome::RowsFailed(rows) => format!("a row of `{}` failed with TR-{:04}", rows.node, rows.code),
     }
 }
 

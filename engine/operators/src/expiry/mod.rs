@@ -153,6 +153,10 @@ impl Operator for Expiring {
         self.operator.epoch_bytes()
     }
 
+    fn withheld_rows(&self) -> Option<(i64, crate::error::Code)> {
+        self.operator.withheld_rows()
+    }
+
     fn save(&self) -> Vec<u64> {
         DOWNTIME.join(self.operator.save(), Some(self.idle.skipped_us).filter(|us| *us != 0))
     }

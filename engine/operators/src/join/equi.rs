@@ -16,6 +16,7 @@ use super::side::{HEADS_BYTES, Side, read_heads};
 use super::window::Windows;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
+use crate::failures::Withheld;
 use crate::ids::NodeId;
 use crate::key::Keys;
 use crate::state::row_table::{Head, LAYOUT_VERSION};
@@ -58,7 +59,7 @@ impl EquiJoin {
     /// If set, a pair for which the condition fails ends the job only if it hasn't been retracted when the input ends.
     #[must_use]
     pub fn withholding_failures(mut self, withholds: bool) -> Self {
-        self.probe.failures.withheld = withholds.then(Default::default);
+        self.probe.failures.withheld = (withholds && self.windows.is_none()).then(Withheld::default);
         self
     }
 
@@ -285,7 +286,12 @@ impl Operator for EquiJoin {
 
     fn save(&self) -> Vec<u64> {
         let offsets_us = self.sides.iter().take(self.saved_sides()).map(|side| side.timer_offset_us);
-        offsets_us.chain(self.windows.as_ref().and_then(|windows| windows.late_start.after_us)).map(i64::cast_unsigned).collect()
+        let times = offsets_us.chain(self.windows.as_ref().and_then(|windows| windows.late_start.after_us));
+        times.map(i64::cast_unsigned).chain(self.probe.failures.withheld.iter().flat_map(Withheld::save)).collect()
+    }
+
+    fn withheld_rows(&self) -> Option<(i64, Code)> {
+        self.probe.failures.withheld.as_ref()?.rows()
     }
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
@@ -294,7 +300,9 @@ impl Operator for EquiJoin {
         for (side, offset_us) in self.sides.iter_mut().take(sides).zip(saved) {
             side.timer_offset_us = offset_us.cast_signed();
         }
-        if let Some(after_us) = saved.get(sides) {
+        if let Some(withheld) = &mut self.probe.failures.withheld {
+            *withheld = Withheld::restored(saved.get(sides..).unwrap_or_default());
+        } else if let Some(after_us) = saved.get(sides) {
             self.start_after(after_us.cast_signed());
         }
         Ok(())

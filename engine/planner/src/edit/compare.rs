@@ -7,6 +7,7 @@ use super::outline::{Entry, Ids, Outline};
 use super::pairing::{Partner, pair};
 use super::{OperatorVerdict, Verdict, limits, targets};
 use crate::job::JobPlan;
+use crate::lower::withholds_failures;
 use crate::runtime::restore::{Backfill, Origin};
 use crate::stream::op::StreamOp;
 
@@ -204,6 +205,34 @@ impl Comparison<'_> {
         }
     }
 
+    /// A chain that gets its rows again starts anew, so that it doesn't count those that it withholds twice.
+    fn forget_withheld_rows(&mut self) {
+        let plan = &self.new.job.stream;
+        let is_step = |at: usize| self.new.get(at).is_none();
+        let inputs = |at: usize| plan.nodes[at].inputs.iter().map(|edge| edge.from.0 as usize);
+        let mut is_backfilled = vec![false; plan.nodes.len()];
+        for backfill in &self.backfills {
+            if let Backfill::Insert { node, input } = *backfill {
+                is_backfilled[plan.nodes[node].inputs[input].from.0 as usize] = true;
+            }
+        }
+        for at in (0..plan.nodes.len()).rev().filter(|at| is_step(*at)) {
+            if is_backfilled[at] {
+                inputs(at).for_each(|from| is_backfilled[from] = true);
+            }
+        }
+        let mut is_rebuilt = Vec::with_capacity(plan.nodes.len());
+        for (at, node) in plan.nodes.iter().enumerate() {
+            is_rebuilt.push(match is_step(at) {
+                true => inputs(at).all(|from| is_rebuilt[from]),
+                false => matches!(self.origins[at], Origin::Empty),
+            });
+            if is_step(at) && (is_backfilled[at] || is_rebuilt[at]) && withholds_failures(plan, node) {
+                self.origins[at] = Origin::Empty;
+            }
+        }
+    }
+
     /// The old nodes whose state the new plan can compute again.
     fn derivable(&self) -> BTreeSet<usize> {
         let kept: BTreeSet<usize> = self.decisions.values().filter_map(|decision| decision.from).collect();
@@ -264,6 +293,7 @@ impl Comparison<'_> {
         }
         let (dropped, removes_sinks) = self.dropped(partners);
         verdicts.extend(dropped);
+        self.forget_withheld_rows();
         // A row must be gone before its replacement arrives.
         self.backfills.sort_by_key(|backfill| matches!(backfill, Backfill::Insert { .. }));
         Outcome {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord, State};
+use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord, State, WithheldRows};
 
 use super::Directory;
 use super::directory::{UNDO_FOLDER, table_folder};
@@ -72,6 +72,8 @@ struct Collected {
     positions: Vec<Vec<Position>>,
     /// The newest checkpoint on this volume.
     stored: Option<Checkpoint>,
+    /// By the cores that have ended, summed by node.
+    withheld: Vec<WithheldRows>,
 }
 
 /// The progress of a core.
@@ -169,6 +171,7 @@ impl Coordinator {
                 pieces: BTreeMap::new(),
                 positions: vec![vec![Position::new(); placement.cores()]; followers.len()],
                 stored: state.checkpoint.clone(),
+                withheld: Vec::new(),
             }),
             delivered: Wake::default(),
             followers,
@@ -281,6 +284,15 @@ impl Coordinator {
         (since_us < i64::MAX).then(|| (Epoch(self.held.0.load(Ordering::Acquire)), since_us))
     }
 
+    /// Adds the rows that a core still withholds at its last cut.
+    pub(super) fn note_withheld(&self, rows: WithheldRows) {
+        let withheld = &mut self.collected().withheld;
+        match withheld.iter_mut().find(|known| known.node == rows.node) {
+            Some(known) => known.count = known.count.saturating_add(rows.count),
+            None => withheld.push(rows),
+        }
+    }
+
     /// A core's tables are durable. `ending` is set if this is its last part.
     pub(super) fn written(&self, core: CoreId, tables: CorePart, time_us: i64, ending: Option<Ending>) {
         self.deliver(|collected| {
@@ -322,12 +334,12 @@ impl Coordinator {
         };
         let pieces = std::mem::take(&mut collected.pieces).into_iter().map(named).filter(|(_, pieces)| !pieces.is_empty());
         let cores = collected.cores.iter().map(|core| core.tables).collect();
-        let time_us = collected.time_us;
+        let (time_us, withheld) = (collected.time_us, collected.withheld.clone());
         drop(collected);
         let mut part = Part { cores, pieces: pieces.collect(), sending: None, sinks: Some(self.sink_records()) };
         self.publisher.carry_into(&mut part);
         self.on_remote(Remote::upload_part)?;
-        Ok(Command::Prepared { version, part, time_us, ending })
+        Ok(Command::Prepared { version, part, time_us, ending, withheld })
     }
 
     fn sink_records(&self) -> Vec<SinkRecord> {

@@ -265,6 +265,11 @@ impl CoreCheckpoints {
         self.awaits_previous && self.coordinator.complete() + 1 >= self.version
     }
 
+    /// Call it before the last cut, for each node that withholds rows.
+    pub(crate) fn note_withheld(&self, rows: tiderace_protocol::WithheldRows) {
+        self.coordinator.note_withheld(rows);
+    }
+
     /// Whether the last cut was made.
     pub(crate) fn has_cut_last(&self) -> bool {
         self.has_cut_last

@@ -3,8 +3,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tiderace_operators::in_final_result;
 use tiderace_protocol::{Command, Join, LocalLog, Log, Outcome, Phase, Proposal, State, Step, StopReason, Ticket};
 
+use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 
 /// Shared by the threads that propose commands for a run.
@@ -74,6 +76,10 @@ impl Seat {
                 let message = format!("worker {worker} and worker 0 see different input for `{node}`");
                 Err(Diagnostic::new(Code::InputDiffers, message)
                     .hint("give all workers the same files, and don't change them while the job starts"))
+            }
+            Outcome::RowsFailed(rows) => {
+                let code = Code::ALL.iter().copied().find(|code| *code as u16 == rows.code);
+                Err(ended_by(&in_final_result(code.unwrap_or(Code::RowExpression), &rows.node)))
             }
         })
     }

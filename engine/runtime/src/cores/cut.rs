@@ -1,6 +1,6 @@
 //! A core's cut: its part of a checkpoint, taken when all of its nodes have completed an epoch.
 
-use tiderace_protocol::Ending;
+use tiderace_protocol::{Ending, WithheldRows};
 
 use crate::checkpoint::{CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
 use crate::error::Result;
@@ -57,6 +57,13 @@ impl Core {
             })
         };
         let ending = is_last.then(|| if has_finished() { Ending::Finished } else { Ending::Stopped });
+        for node in self.nodes.iter().filter(|_| is_last) {
+            if let Stage::Operator(operator) = &node.stage
+                && let Some((count, code)) = operator.withheld_rows()
+            {
+                checkpoints.note_withheld(WithheldRows { node: node.name.clone(), count, code: code as u16 });
+            }
+        }
         let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
             let (watermark, numbers, position) = match &node.stage {
                 Stage::Source(source) => (source.watermark(), source.save(), source.position()),

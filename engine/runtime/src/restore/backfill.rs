@@ -40,6 +40,17 @@ enum Step<'a> {
     Retract(&'a [Option<usize>], &'a SchemaRef),
 }
 
+impl Step<'_> {
+    /// The running job would not know of a row that is withheld here.
+    fn check_complete(&self) -> Result<()> {
+        let Self::Operator(operator, accounts) = self else { return Ok(()) };
+        let Some((_, code)) = operator.withheld_rows() else { return Ok(()) };
+        let message = format!("{} in a stored row that the edit needs ({})", code.title().to_lowercase(), accounts.node);
+        Err(Diagnostic::new(code, message)
+            .hint("guard the expression, as with nullif or TRY_CAST, or repeat the edit when the row has changed"))
+    }
+}
+
 impl<'a> BackfillWriter<'a> {
     pub fn new(target: &'a Target, owners: VnodeMap) -> Self {
         Self { target, owners, files: HashMap::new() }
@@ -88,6 +99,7 @@ impl<'a> BackfillWriter<'a> {
                 }
             }
             self.add_snapshot(core, graph, from, usize::from(core.id.0), &mut steps, (node, input))?;
+            steps.iter().try_for_each(Step::check_complete)?;
         }
         Ok(())
     }

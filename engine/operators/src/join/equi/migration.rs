@@ -7,6 +7,7 @@ use super::EquiJoin;
 use crate::Operator;
 use crate::batch::DeltaBatch;
 use crate::error::Result;
+use crate::failures::Withheld;
 use crate::join::plan::{Alone, JoinKind, JoinPlan};
 use crate::state::edit::{Verdict, accepted, require};
 use crate::state::redistribution::latest_time;
@@ -31,7 +32,9 @@ impl EquiJoin {
 
 impl Migrate for EquiJoin {
     fn deal(&mut self, from: StatePart<'_>, to: &mut Redistribution<'_>) -> Result<()> {
-        to.merge_saved(from.saved, latest_time);
+        let times = if self.windows.is_some() { from.saved.len() } else { self.saved_sides().min(from.saved.len()) };
+        to.merge_saved(&from.saved[..times], latest_time);
+        Withheld::redistribute(from.saved, times, to);
         to.deal_all(from.shard, &self.tables)
     }
 
@@ -62,6 +65,7 @@ impl Migrate for EquiJoin {
             copy_table(from.shard, old.table(), to.shard, new.table())?;
             new.late_start.after_us = old.late_start.after_us;
         }
+        self.probe.failures.withheld = old.probe.failures.withheld.take();
         *to.saved = self.save();
         Ok(())
     }
