@@ -24,7 +24,7 @@ pub use crate::flink::{FLINK_DIFFERENCES, FlinkDifference};
 #[doc(hidden)]
 pub use crate::guard::checked_call::CheckedCall;
 #[doc(hidden)]
-pub use crate::guard::interrupt::interruptible;
+pub use crate::guard::interrupt::{PatternSyntax, interruptible};
 #[doc(hidden)]
 pub use crate::guard::value_limit::{VALUE_BYTES_MAX, longest_value};
 #[doc(hidden)]

@@ -133,7 +133,7 @@ impl PhysicalExpr for CheckedCall {
         if self.is_limited && value_limit::check(function, &mut args, rows)? == Demand::TooMuchTogether {
             return Err(error(Code::RowExpression, format!("{function}: the results of {rows} rows are too large for one call")));
         }
-        super::interrupt::check_pairs(function, &args)?;
+        super::interrupt::check_call(function, &args)?;
         let all_constant = !args.is_empty() && args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let output = caught(function, || {
             call.fun().invoke_with_args(ScalarFunctionArgs {

@@ -5,14 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::AsArray;
+use arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ColumnarValue;
+use regex_syntax::hir::{Hir, HirKind};
+use tiderace_base::batch::values_bytes;
 
 use crate::call::error_with_hint;
 use crate::error::Code;
 
 /// How many pairs of elements a call that cannot be interrupted may compare for one row.
 const PAIRS_MAX: usize = 100_000_000;
+/// The most steps that a search may need in the worst case: the bytes of its text times the size of its pattern.
+const SEARCH_STEPS_MAX: usize = 500_000_000;
 
 thread_local! {
     static IS_CANCELED: RefCell<Option<Arc<AtomicBool>>> = const { RefCell::new(None) };
@@ -37,8 +42,66 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Within [`interruptible`], refuses arrays that DataFusion would compare element by element for too long.
-pub(crate) fn check_pairs(function: &str, args: &[ColumnarValue]) -> Result<()> {
+/// Within [`interruptible`], refuses a search that may take too long, as it cannot be stopped.
+pub(crate) fn check_steps(steps: usize) -> Result<()> {
+    if steps <= SEARCH_STEPS_MAX || IS_CANCELED.with_borrow(Option::is_none) {
+        return check();
+    }
+    let message = format!("matching this pattern may take more than {SEARCH_STEPS_MAX} steps");
+    Err(error_with_hint(Code::ClientLimit, message, "use a shorter pattern or text, or match it in a materialized view"))
+}
+
+/// The language of a pattern.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum PatternSyntax {
+    /// That of `LIKE` and `ILIKE`.
+    Like,
+    /// A regular expression.
+    Regex,
+}
+
+impl PatternSyntax {
+    /// How many places of `pattern` a search may have to follow at once.
+    #[must_use]
+    pub fn size(self, pattern: &str) -> usize {
+        match self {
+            Self::Like => pattern.len(),
+            Self::Regex => regex_syntax::parse(pattern).map_or(pattern.len(), |hir| expanded_size(&hir)),
+        }
+    }
+
+    /// Within [`interruptible`], refuses to search `texts` for `patterns` in one call if that may take too long.
+    pub fn check_search(self, texts: &ColumnarValue, patterns: &ColumnarValue) -> Result<()> {
+        if IS_CANCELED.with_borrow(Option::is_none) {
+            return Ok(());
+        }
+        let values = |value: &ColumnarValue| match value {
+            ColumnarValue::Array(array) => Ok(array.clone()),
+            ColumnarValue::Scalar(constant) => constant.to_array(),
+        };
+        let (texts, patterns) = (values(texts)?, arrow::compute::cast(&values(patterns)?, &DataType::Utf8View)?);
+        let size = patterns.as_string_view().iter().flatten().map(|pattern| self.size(pattern)).max().unwrap_or(0);
+        check_steps(values_bytes(&texts, 0, texts.len()).saturating_mul(size))
+    }
+}
+
+/// With counted repetitions written out. The parser limits the depth.
+fn expanded_size(hir: &Hir) -> usize {
+    match hir.kind() {
+        HirKind::Literal(bytes) => bytes.0.len(),
+        HirKind::Repetition(repeated) => {
+            expanded_size(&repeated.sub).saturating_mul(repeated.max.unwrap_or(repeated.min).max(1) as usize)
+        }
+        other => other.subs().iter().map(expanded_size).fold(0, usize::saturating_add).max(1),
+    }
+}
+
+/// Within [`interruptible`], refuses a call of DataFusion's that may take too long.
+pub(crate) fn check_call(function: &str, args: &[ColumnarValue]) -> Result<()> {
+    if let ("regexp_like" | "regexp_match", [texts, patterns, ..]) = (function, args) {
+        return PatternSyntax::Regex.check_search(texts, patterns);
+    }
     if !matches!(function, "array_has_all" | "array_has_any") || IS_CANCELED.with_borrow(Option::is_none) {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use regex_syntax::hir::literal::{ExtractKind, Extractor};
 
 use crate::call::error_with_hint;
 use crate::error::Code;
+use crate::guard::interrupt::{PatternSyntax, check, check_steps};
 
 /// How many compiled expressions a thread keeps.
 const CACHED_MAX: usize = 32;
@@ -28,11 +29,15 @@ const COMPILED_BYTES_MAX: usize = 4 * 1024 * 1024;
 const BACKTRACKS_MAX: usize = 1_000_000;
 /// After this many failed candidate positions, fall back to the general search, which is always linear.
 const FAILED_STARTS_MAX: usize = 16;
+/// A search of up to this many steps isn't worth a check for cancellation.
+const UNCHECKED_STEPS_MAX: usize = 1 << 14;
 
 /// A compiled expression.
 #[derive(Debug)]
 struct Pattern {
     text: String,
+    /// See [`PatternSyntax::size`].
+    size: usize,
     general: Engine,
     direct: Option<Direct>,
 }
@@ -127,7 +132,8 @@ fn compiled(text: &str) -> Result<Rc<Pattern>> {
             cache.swap(index, last);
             return Ok(cache[last].clone());
         }
-        let compiled = Rc::new(Pattern { general: engine(text)?, direct: Direct::new(text), text: text.to_owned() });
+        let (general, size) = (engine(text)?, PatternSyntax::Regex.size(text));
+        let compiled = Rc::new(Pattern { general, size, direct: Direct::new(text), text: text.to_owned() });
         if cache.len() == CACHED_MAX {
             cache.remove(0);
         }
@@ -209,7 +215,16 @@ impl Matcher {
         Some(self.slots.get(2 * group)?.as_ref()?.get()..self.slots[2 * group + 1]?.get())
     }
 
+    /// Checks a search in this many bytes against the limit for clients. Look-around may scan the text again at each position.
+    #[inline]
+    fn admit(&self, bytes: usize) -> Result<()> {
+        let rescans = if matches!(self.pattern.general, Engine::Backtracking(_)) { bytes / 8 } else { 0 };
+        let steps = bytes.saturating_mul(self.pattern.size.max(rescans));
+        if steps > UNCHECKED_STEPS_MAX { check_steps(steps) } else { Ok(()) }
+    }
+
     pub(super) fn is_match(&mut self, text: &str) -> Result<bool> {
+        self.admit(text.len())?;
         match &self.pattern.general {
             Engine::Linear(regex) => Ok(regex.is_match(text)),
             Engine::Backtracking(_) => self.search(text, 0),
@@ -219,6 +234,7 @@ impl Matcher {
     /// Where `group` matches in the leftmost match.
     #[inline]
     pub(super) fn find(&mut self, text: &str, group: usize) -> Result<Option<Range<usize>>> {
+        self.admit(text.len())?;
         let direct = self.pattern.direct.as_ref().zip(self.cache.as_mut());
         let is_found =
             match (direct.and_then(|(direct, cache)| direct.search(cache, text, &mut self.slots)), &self.pattern.general) {
@@ -231,7 +247,8 @@ impl Matcher {
 
     /// The first match at or after `from`, which is moved past it.
     pub(super) fn next(&mut self, text: &str, from: &mut usize) -> Result<Option<Range<usize>>> {
-        crate::guard::interrupt::check()?;
+        check()?;
+        self.admit(text.len().saturating_sub(*from))?;
         let is_found = *from <= text.len() && self.search(text, *from)?;
         let Some(found) = self.group(0).filter(|_| is_found) else { return Ok(None) };
         // `\K` in a look-behind can move the start into the previous match.

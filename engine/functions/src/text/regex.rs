@@ -1,5 +1,7 @@
 //! Regular expression functions.
 
+use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanBuilder};
@@ -11,7 +13,7 @@ use super::matcher::Matcher;
 use super::substrings::Substrings;
 use crate::call::{Call, Function, INTERNAL, Integer, Text, error_with_hint, is_integer, is_text};
 use crate::error::Code;
-use crate::rows::{INTEGER, TEXT, takes, text_array};
+use crate::rows::{INTEGER, Row, TEXT, takes, text_array};
 
 /// The function that implements `text SIMILAR TO pattern`.
 pub const SIMILAR_TO: &str = "similar_to";
@@ -67,10 +69,10 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         name: "regexp_match_count",
         aliases: &[],
         family: INTERNAL,
-        signature: "regexp_match_count(text, expression)",
+        signature: "regexp_match_count(text, expression [, start [, flags]])",
         doc: "regexp_count with look-around and backreferences, which DataFusion's lacks.",
         volatility: Volatility::Immutable,
-        types: |types| takes(types, &[TEXT, TEXT], 0, INTEGER),
+        types: |types| takes(types, &[TEXT, TEXT, INTEGER, TEXT], 2, INTEGER),
         eval: count_matches,
     },
     Function {
@@ -87,11 +89,11 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         name: "regexp_match_position",
         aliases: &[],
         family: INTERNAL,
-        signature: "regexp_match_position(text, expression)",
+        signature: "regexp_match_position(text, expression [, start [, occurrence [, flags [, group]]]])",
         doc: "regexp_instr with look-around and backreferences.",
         volatility: Volatility::Immutable,
-        types: |types| takes(types, &[TEXT, TEXT], 0, INTEGER),
-        eval: first_position,
+        types: |types| takes(types, &[TEXT, TEXT, INTEGER, INTEGER, TEXT, INTEGER], 4, INTEGER),
+        eval: match_position,
     },
 ];
 
@@ -258,10 +260,35 @@ fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
+/// The pattern of a row, with the flags of its argument `at`.
+fn flagged(row: Row<'_>, at: usize) -> Cow<'_, str> {
+    match row.text_or(at, "") {
+        "" => row.text(1).into(),
+        flags => format!("(?{flags}){}", row.text(1)).into(),
+    }
+}
+
+/// An optional argument that counts from `least`, which is also its default.
+fn counted(row: Row<'_>, at: usize, name: &str, least: i64) -> Result<usize> {
+    let number = row.integer_or(at, least);
+    let invalid = || {
+        let message = format!("the {name} of a search for a regular expression is less than {least}");
+        error_with_hint(Code::InvalidArgument, message, "characters and matches are counted from 1")
+    };
+    usize::try_from(number).ok().filter(|_| number >= least).ok_or_else(invalid)
+}
+
+/// Where a search begins, in bytes. The text before it still counts for `^`, `\b` and look-behind.
+fn start_of(row: Row<'_>) -> Result<usize> {
+    let text = row.text(0);
+    let mut starts = text.char_indices().map(|(at, _)| at).chain([text.len()]);
+    Ok(starts.nth(counted(row, 2, "start", 1)? - 1).unwrap_or(usize::MAX))
+}
+
 fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
     let mut previous = None;
     call.map_to_integer(&mut |row| {
-        let (matcher, mut from, mut count) = (Matcher::reuse(&mut previous, row.text(1))?, 0, 0);
+        let (matcher, mut from, mut count) = (Matcher::reuse(&mut previous, &flagged(row, 3))?, start_of(row)?, 0);
         while matcher.next(row.text(0), &mut from)?.is_some() {
             count += 1;
         }
@@ -282,11 +309,21 @@ fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
     })
 }
 
-fn first_position(call: &Call<'_>) -> Result<ArrayRef> {
+fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
     let mut previous = None;
     call.map_to_integer(&mut |row| {
-        let found = Matcher::reuse(&mut previous, row.text(1))?.find(row.text(0), 0)?;
-        Ok(Some(found.map_or(0, |found| row.text(0)[..found.start].chars().count() as i64 + 1)))
+        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, &flagged(row, 4))?);
+        let position = |found: Option<Range<usize>>| found.map_or(0, |found| text[..found.start].chars().count() as i64 + 1);
+        if call.arity() == 2 {
+            return Ok(Some(position(matcher.find(text, 0)?)));
+        }
+        let (mut from, group) = (start_of(row)?, counted(row, 5, "group", 0)?);
+        for _ in 0..counted(row, 3, "occurrence", 1)? {
+            if matcher.next(text, &mut from)?.is_none() {
+                return Ok(Some(0));
+            }
+        }
+        Ok(Some(position(matcher.group(group.min(matcher.groups())))))
     })
 }
 

@@ -171,13 +171,12 @@ fn like_escape(call: &Call<'_>) -> Result<ArrayRef> {
 /// is none, and NULL if `nth` is below 1.
 fn instr(text: &str, part: &str, start: i64, nth: i64) -> Option<i64> {
     let skipped = usize::try_from(nth.checked_sub(1)?).ok()?;
-    let mut places = Vec::from_iter(text.char_indices().zip(1_i64..).map(|((at, _), place)| (at, place)));
-    let last = (places.len() as i64 + 2 - part.chars().count() as i64).saturating_add(start);
-    places.retain(|(at, place)| {
-        text[*at..].starts_with(part) && if start < 0 { *place <= last } else { start > 0 && *place >= start }
-    });
-    if start < 0 {
-        places.reverse();
-    }
-    Some(places.get(skipped).map_or(0, |(_, place)| *place))
+    let (length, is_here) = (text.chars().count() as i64, |((at, _), _): &((usize, char), i64)| text[*at..].starts_with(part));
+    let found = if start < 0 {
+        let last = (length + 2 - part.chars().count() as i64).saturating_add(start);
+        text.char_indices().rev().zip((1..=length).rev()).filter(|(_, place)| *place <= last).filter(is_here).nth(skipped)
+    } else {
+        text.char_indices().zip(1..).filter(|(_, place)| start > 0 && *place >= start).filter(is_here).nth(skipped)
+    };
+    Some(found.map_or(0, |(_, place)| place))
 }

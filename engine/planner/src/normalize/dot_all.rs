@@ -1,4 +1,5 @@
-//! In PostgreSQL's regular expressions a dot also matches a line end, `[[:<:]]` begins a word, and a group may be NULL. Those that only Flink or DuckDB has stay as they are.
+//! In PostgreSQL's regular expressions a dot also matches a line end, `[[:<:]]` begins a word, a group may be NULL, and `^`
+//! doesn't match where a search starts. Those that only Flink or DuckDB has stay as they are.
 
 use sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectNamePart, Value, VisitMut,
@@ -7,6 +8,18 @@ use sqlparser::ast::{
 use super::synonyms::{filled, replace, text_of};
 use crate::error::Result;
 use crate::parse::names;
+
+/// Besides `^`, the parts of a pattern that depend on the text before a match.
+const LOOKING_BEHIND: [&str; 8] = [r"\A", r"\b", r"\B", r"\<", r"\>", "(?<", "[[:<:]]", "[[:>:]]"];
+
+/// Our function that takes the arguments of one of DataFusion's searches.
+pub(crate) fn own_search(name: &str) -> Option<&'static str> {
+    match name.to_ascii_lowercase().as_str() {
+        "regexp_count" => Some("regexp_match_count"),
+        "regexp_instr" => Some("regexp_match_position"),
+        _ => None,
+    }
+}
 
 /// Puts the flag before each pattern that may have a dot, if `applies`.
 pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn() -> bool) -> Result<()> {
@@ -33,6 +46,21 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                     && applies()
                 {
                     name.0 = vec![ObjectNamePart::Identifier(Ident::new("regexp_match_groups"))];
+                }
+                // DataFusion cuts the text off at the start.
+                let looks_behind = |pattern: &mut Expr| {
+                    let has = |text: String| {
+                        text.replace("[^", "").contains('^') || LOOKING_BEHIND.iter().any(|part| text.contains(part))
+                    };
+                    text_of(pattern).is_none_or(has)
+                };
+                if let Some(ours) = own_search(&names::last(name))
+                    && list.args.len() > 2
+                    && list.args.get_mut(2).and_then(positional).is_some_and(|start| start.to_string() != "1")
+                    && list.args.get_mut(1).and_then(positional).is_some_and(looks_behind)
+                    && applies()
+                {
+                    name.0 = vec![ObjectNamePart::Identifier(Ident::new(ours))];
                 }
                 let flags = list.args.get_mut(flags_at).and_then(positional).cloned();
                 if let Some(pattern) = list.args.get_mut(1).and_then(positional) {

@@ -25,7 +25,7 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::physical_plan::PhysicalExpr;
 
 use super::budget::Budget;
-use super::budget::metered::{Meter, has_varying_pattern};
+use super::budget::metered::{Meter, has_costly_pattern};
 use crate::compile::physical;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
@@ -43,7 +43,7 @@ pub(crate) struct CheckedExpressions(pub Option<Arc<Budget>>);
 impl CheckedExpressions {
     fn compile(&self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let budget = self.0.as_ref();
-        if !(computes(&expr) || budget.is_some() && has_varying_pattern(&expr)) {
+        if !(computes(&expr) || budget.is_some() && has_costly_pattern(&expr)) {
             return Ok(Transformed::no(expr));
         }
         budget.map_or(Ok(()), |budget| budget.check())?;

@@ -131,6 +131,8 @@ fn paths_groups_and_word_ends_are_those_of_postgresql() {
         &[
             ("SELECT doc #>> '{size}' FROM t WHERE id = 1", "3"),
             (r#"SELECT '{"a": [5, {"b c": 7}]}' #>> '{a, 1, "b c"}' FROM t WHERE id = 1"#, "7"),
+            ("SELECT regexp_count(s, '^.', 2) FROM t WHERE id = 1", "0"),
+            ("SELECT regexp_instr(s, '^.', 2) FROM t WHERE id = 1", "0"),
             ("SELECT regexp_match(s, '(x)?(T).mp') FROM t WHERE id = 1", "[NULL, T]"),
             ("SELECT id FROM t WHERE s ~ '[[:<:]]Temp[[:>:]]'", "1"),
         ],

@@ -53,6 +53,14 @@ fn values_and_names_are_those_of_postgresql() {
         (r#"1 AS "Total""#, "1", "Total"),
         (r#"'{"a": [5]}'::json #>> '{a,0}'"#, "5", "?column?"),
         (r"regexp_count('a' || chr(10), '.')", "2", "regexp_count"),
+        ("regexp_count('abab', '^ab', 3)", "0", "regexp_count"),
+        ("regexp_count('ééAa', 'a', 3, 'i')", "2", "regexp_count"),
+        ("regexp_instr('éabab', '(?<=b)a', 4)", "4", "regexp_instr"),
+        ("regexp_instr('abab', 'b', 1, 2)", "4", "regexp_instr"),
+        ("'2026-01-01 00:00:59.6'::timestamp(0)", "2026-01-01 00:01:00", "timestamp"),
+        ("(seen + INTERVAL '0.126 seconds')::timestamptz(2)", "2026-06-01 12:00:00.13+02", "timestamptz"),
+        ("array_length(tags, 1)", "2", "array_length"),
+        ("array_length(tags[3:4], 1) IS NULL", "t", "?column?"),
     ] {
         let sql = format!("SELECT {expression} FROM accounts a");
         assert_eq!((job.query(&sql), first_column(&job, &sql).0), (Ok(vec![value.to_owned()]), name.to_owned()), "{sql}");
@@ -85,13 +93,20 @@ fn heavy_queries_end_and_leave_the_job_to_others() {
         "SELECT arrow_cast(NULL, 'FixedSizeList(2000000000, FixedSizeBinary(1000000))')",
         "SELECT arrow_try_cast(NULL, 'List(FixedSizeBinary(2000000000))')",
         "SELECT array_has_all(range(20000), range(20000))",
+        "SELECT repeat('ab', 500000) ~ '(a|b)*a(a|b){2000}c'",
+        "SELECT regexp_like(repeat('ab', 500000), '(a|b)*a(a|b){2000}c')",
+        "SELECT regexp_replace(repeat('ab', 500000), '(a|b)*a(a|b){2000}c', '')",
+        "SELECT regexp_replace(repeat('ab', 500000), '(?=.*c)', '')",
+        "SELECT repeat(tags[1], 1000000) LIKE repeat('%a_', 1000) || 'c' FROM accounts",
     ] {
         let error = job.query(sql).unwrap_err();
         assert!(error.contains("TR-6003"), "{sql}: {error}");
     }
-    for _ in 0..4 {
-        let slow = "SET statement_timeout = 500; SELECT regexp_count(repeat('a', 200000), '.*[^a]|a')";
-        assert!(job.query(slow).unwrap_err().contains("TR-6004"));
+    assert_eq!(job.query("SELECT repeat('a', 1000000) LIKE '%a_' || repeat('a', 40)").unwrap(), ["t"]);
+    for call in
+        ["regexp_count(repeat('a', 200000), '.*[^a]|a')", "regexp_instr(repeat('a', 200000), '.*[^a]|a', 1, 200000)"].repeat(2)
+    {
+        assert!(job.query(&format!("SET statement_timeout = 500; SELECT {call}")).unwrap_err().contains("TR-6004"));
     }
     assert_eq!(job.query("SELECT count(*) FROM accounts").unwrap(), ["1"]);
 }

@@ -9,10 +9,11 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, TryCast};
-use sqlparser::ast::{self, DataType, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value};
+use sqlparser::ast::{self, CastKind, DataType, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value};
 
 use crate::expr::kept_names::keep_names;
 use crate::functions::AT_TIME_ZONE;
+use crate::normalize::dot_all::own_search;
 use crate::normalize::group_window::plain_call;
 use crate::normalize::{expression_at, synonyms};
 use crate::parse::{names, walk};
@@ -59,18 +60,34 @@ pub(super) fn rewrite(query: &mut Query) {
     });
 }
 
-/// DataFusion's `regexp_count` cannot be interrupted, and may take quadratic time.
-pub(super) fn count_matches_interruptibly(query: &mut Query) -> crate::error::Result<()> {
+/// DataFusion's `regexp_count` and `regexp_instr` cannot be interrupted, and may take quadratic time.
+pub(super) fn search_interruptibly(query: &mut Query) {
+    let _: ControlFlow<()> = walk::expressions_mut(query, |expr| {
+        if let ast::Expr::Function(call) = expr
+            && let Some(ours) = own_search(&names::last(&call.name))
+        {
+            call.name = ast::Ident::new(ours).into();
+        }
+        ControlFlow::Continue(())
+    });
+}
+
+/// Precision is rounded, not cut off, and an empty array has no dimensions.
+pub(super) fn correct_values(query: &mut Query) -> crate::error::Result<()> {
     synonyms::replace(query, |expr| {
-        let Some((name, args)) = plain_call(expr) else { return Ok(None) };
-        let template = match args.len() {
-            _ if !name.value.eq_ignore_ascii_case("regexp_count") => return Ok(None),
-            2 => "regexp_match_count($1, $2)",
-            3 => "regexp_match_count(substr($1, $3), $2)",
-            4 => "regexp_match_count(substr($1, $3), '(?u' || $4 || ')' || $2)",
-            _ => return Ok(None),
-        };
-        synonyms::filled(template, &args, expr).map(Some)
+        if let ast::Expr::Cast { kind, expr: value, data_type: DataType::Timestamp(Some(digits @ 0..6), zone), .. } = &*expr {
+            let cast = if matches!(kind, CastKind::TryCast | CastKind::SafeCast) { "TRY_CAST" } else { "CAST" };
+            let [exact, rounded] = [6, *digits].map(|digits| DataType::Timestamp(Some(digits), *zone));
+            let half_us = 5 * 10_u64.pow(5 - *digits as u32);
+            let template = format!("CAST({cast}($1 AS {exact}) + INTERVAL '{half_us} microseconds' AS {rounded})");
+            return synonyms::filled(&template, &[value], expr).map(Some);
+        }
+        match plain_call(expr) {
+            Some((name, args)) if name.value.eq_ignore_ascii_case("array_length") && args.len() == 2 => {
+                synonyms::filled("nullif(CAST($1 AS INT), 0)", &[expr], expr).map(Some)
+            }
+            _ => Ok(None),
+        }
     })
 }
 

@@ -109,6 +109,7 @@ impl QueryPlanner {
         numbers::write_out_numbers_of(&mut query);
         name_expressions(&mut query);
         dialect::rewrite(&mut query);
+        dialect::correct_values(&mut query)?;
         let mut types = declared.to_vec();
         types.resize(parameters::count(&query)?.max(declared.len()), None);
         if types.contains(&None)
@@ -165,7 +166,7 @@ impl QueryPlanner {
         let runtime = runtime()?;
         parameters::declare(&mut query, types, context);
         rewrite_functions(context, self.zone, &mut query).map_err(failed)?;
-        dialect::count_matches_interruptibly(&mut query)?;
+        dialect::search_interruptibly(&mut query);
         expansion::check(&query, context)?;
         let schema_of =
             |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());

@@ -12,12 +12,13 @@ use datafusion::common::utils::{SingleRowListArrayBuilder, take_function_args};
 use datafusion::common::{Result, ScalarValue, resources_err};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::{BinaryExpr, ColumnarValue, Expr, Like, Operator};
+use datafusion::physical_expr::expressions::{self as physical, LikeExpr};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_plan::PhysicalExpr;
 use tiderace_base::batch::values_bytes;
 
 use super::Budget;
-use crate::functions::interruptible;
+use crate::functions::{PatternSyntax, interruptible};
 use crate::tree::Walk;
 
 /// The limit on the intermediate values of several rows. Those of a single row may use the whole pool.
@@ -49,17 +50,33 @@ fn needs_single_rows(expr: &Expr) -> bool {
         || first_size_argument(call.name()).is_some_and(|at| !call.args.iter().skip(at).all(is_small))
 }
 
-/// Whether the root of `expr` compiles a pattern for each row.
-pub(crate) fn has_varying_pattern(expr: &Expr) -> bool {
-    use Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
+/// The pattern of `LIKE` or `~`.
+fn pattern_of(expr: &Expr) -> Option<(PatternSyntax, &Expr)> {
     match expr {
-        Expr::BinaryExpr(BinaryExpr {
-            op: RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch, right: pattern, ..
-        })
-        | Expr::Like(Like { pattern, .. }) => pattern.any_column_refs(),
-        Expr::ScalarFunction(call) => call.name().starts_with("regexp_") && call.args.iter().skip(1).any(Expr::any_column_refs),
-        _ => false,
+        Expr::BinaryExpr(BinaryExpr { op, right, .. }) if is_regex(*op) => Some((PatternSyntax::Regex, right)),
+        Expr::Like(Like { pattern, .. }) => Some((PatternSyntax::Like, pattern)),
+        _ => None,
     }
+}
+
+fn is_regex(op: Operator) -> bool {
+    matches!(op, Operator::RegexMatch | Operator::RegexIMatch | Operator::RegexNotMatch | Operator::RegexNotIMatch)
+}
+
+/// Whether the root of `expr` compiles a pattern for each row.
+fn has_varying_pattern(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarFunction(call) => call.name().starts_with("regexp_") && call.args.iter().skip(1).any(Expr::any_column_refs),
+        _ => pattern_of(expr).is_some_and(|(_, pattern)| pattern.any_column_refs()),
+    }
+}
+
+/// Whether the root of `expr` is a `LIKE` or `~` whose pattern may be large. The optimizer can use the others.
+pub(crate) fn has_costly_pattern(expr: &Expr) -> bool {
+    pattern_of(expr).is_some_and(|(syntax, pattern)| {
+        let pattern = if let Expr::Cast(cast) = pattern { &cast.expr } else { pattern };
+        pattern.as_literal().and_then(|text| text.try_as_str()?).is_none_or(|text| syntax.size(text) > GROWTH_MAX)
+    })
 }
 
 fn is_small_constant(expr: &Expr) -> bool {
@@ -89,6 +106,14 @@ impl Meter {
     /// Makes each step whose values vary in size report to this meter.
     pub(crate) fn attach(self: &Arc<Self>, compiled: Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
         let attached = compiled.transform_up(|step| {
+            let syntax = match step.downcast_ref::<physical::BinaryExpr>() {
+                Some(binary) => is_regex(*binary.op()).then_some(PatternSyntax::Regex),
+                None => step.downcast_ref::<LikeExpr>().map(|_| PatternSyntax::Like),
+            };
+            if let (Some(syntax), &[text, pattern]) = (syntax, step.children().as_slice()) {
+                let text = Metered { searched_for: Some((syntax, pattern.clone())), ..Metered::new(text.clone(), self) };
+                return step.clone().with_new_children(vec![Arc::new(text), pattern.clone()]).map(Transformed::yes);
+            }
             let kind = step.data_type(schema)?;
             Ok(if kind.is_string() || kind.is_binary() || kind.is_nested() {
                 Transformed::yes(Arc::new(Metered::new(step, self)) as _)
@@ -163,12 +188,14 @@ struct Metered {
     meter: Arc<Meter>,
     /// The value of a call that reads no column, such as a long array. It would otherwise be built for every slice.
     constant: Option<OnceLock<ScalarValue>>,
+    /// The pattern that its values are matched with. Such a step only checks that search, as `step` is metered by itself.
+    searched_for: Option<(PatternSyntax, Arc<dyn PhysicalExpr>)>,
 }
 
 impl Metered {
     fn new(step: Arc<dyn PhysicalExpr>, meter: &Arc<Meter>) -> Self {
         let constant = (!step.children().is_empty() && collect_columns(&step).is_empty()).then(OnceLock::new);
-        Self { step, meter: meter.clone(), constant }
+        Self { step, meter: meter.clone(), constant, searched_for: None }
     }
 
     fn value(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
@@ -189,6 +216,10 @@ impl PhysicalExpr for Metered {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        if let Some((syntax, pattern)) = &self.searched_for {
+            let texts = self.step.evaluate(batch)?;
+            return syntax.check_search(&texts, &pattern.evaluate(batch)?).map(|()| texts);
+        }
         let (value, Meter { budget, intermediate, .. }) = (self.value(batch)?, &*self.meter);
         budget.check()?;
         let added = bytes(&value, batch.num_rows());
@@ -204,7 +235,7 @@ impl PhysicalExpr for Metered {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         let [step] = take_function_args("metered", children)?;
-        Ok(Arc::new(Self::new(step, &self.meter)))
+        Ok(Arc::new(Self { searched_for: self.searched_for.clone(), ..Self::new(step, &self.meter) }))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
