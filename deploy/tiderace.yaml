@@ -172,6 +172,15 @@ spec:
                     - Disabled
                     type: string
                 type: object
+              peerPort:
+                description: |-
+                  Several workers reach each other on this port and the next, instead of 8444 and 8443. A service mesh is bypassed for them,
+                  so set it if the job connects to a server on one of those. Cluster only.
+                format: int64
+                maximum: 32000
+                minimum: 10000
+                nullable: true
+                type: integer
               podDisruptionBudget:
                 description: PodDisruptionBudget for the worker pods. Cluster only.
                 nullable: true
@@ -2058,7 +2067,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   podSelector:
@@ -2080,7 +2089,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   maxUnavailable: 1
@@ -2098,7 +2107,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2108,7 +2117,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -2330,7 +2339,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -2347,7 +2356,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -2363,7 +2372,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tiderace-operator}
 subjects:
@@ -2380,7 +2389,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -2408,7 +2417,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: tiderace-operator}
 subjects:
@@ -2424,7 +2433,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/part-of: tiderace
     app.kubernetes.io/component: operator
 spec:
@@ -2439,7 +2448,7 @@ spec:
       labels:
         app.kubernetes.io/name: tiderace
         app.kubernetes.io/instance: tiderace
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/part-of: tiderace
         app.kubernetes.io/component: operator
       annotations:
@@ -2454,11 +2463,11 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: ghcr.io/tiderace/tiderace-operator:0.2.0
+          image: ghcr.io/tiderace/tiderace-operator:0.3.0
           imagePullPolicy: IfNotPresent
           args:
             - run
-            - --default-image=ghcr.io/tiderace/tiderace:0.2.0
+            - --default-image=ghcr.io/tiderace/tiderace:0.3.0
             - --image-pull-policy=IfNotPresent
             - --lease-name=tiderace-operator
             - --lease-namespace=$(POD_NAMESPACE)

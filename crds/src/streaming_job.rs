@@ -191,6 +191,12 @@ pub struct StreamingJobSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<ServingSpec>,
 
+    /// Several workers reach each other on this port and the next, instead of 8444 and 8443. A service mesh is bypassed for them,
+    /// so set it if the job connects to a server on one of those. Cluster only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 10_000, max = 32_000))]
+    pub peer_port: Option<u16>,
+
     /// Fields of a newer version. Clients that only list jobs ignore them; `from_json` rejects them.
     #[serde(flatten, skip_serializing)]
     #[schemars(skip)]
@@ -227,6 +233,7 @@ impl StreamingJobSpec {
             snapshots: None,
             restart_on_secret_change: None,
             serving: None,
+            peer_port: None,
             unknown: BTreeMap::new(),
         }
     }

@@ -160,6 +160,15 @@ spec:
                     - Disabled
                     type: string
                 type: object
+              peerPort:
+                description: |-
+                  Several workers reach each other on this port and the next, instead of 8444 and 8443. A service mesh is bypassed for them,
+                  so set it if the job connects to a server on one of those. Cluster only.
+                format: int64
+                maximum: 32000.0
+                minimum: 10000.0
+                nullable: true
+                type: integer
               podDisruptionBudget:
                 description: PodDisruptionBudget for the worker pods. Cluster only.
                 nullable: true

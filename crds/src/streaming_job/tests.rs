@@ -168,6 +168,7 @@ fn new_fields_have_no_defaults_in_the_definition() {
         "/restoreFrom/properties/mode",
         "/snapshots/properties/onDeletion",
         "/restartOnSecretChange",
+        "/peerPort",
         "/upgrade/properties/allowDroppedState",
         "/resources/properties/ephemeralStorage",
         "/podTtlSecondsAfterFinished",

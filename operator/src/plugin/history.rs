@@ -124,6 +124,7 @@ fn with_workers_of(live: &StreamingJobSpec, old: StreamingJobSpec) -> StreamingJ
     }
     (spec.sql, spec.image, spec.image_pull_secrets) = (old.sql, old.image, old.image_pull_secrets);
     (spec.replicas, spec.config, spec.resources, spec.seccomp) = (old.replicas, old.config, old.resources, old.seccomp);
+    spec.peer_port = old.peer_port;
     spec
 }
 

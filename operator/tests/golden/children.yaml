@@ -109,7 +109,7 @@ kind: NetworkPolicy
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: 8989cbcfb0740bec
+    tiderace.dev/rendered: 10c57b495e0b4edd
   labels:
     app.kubernetes.io/component: worker
     app.kubernetes.io/instance: orders
@@ -151,6 +151,10 @@ spec:
           tiderace.dev/job: orders
     ports:
     - port: 8444
+      protocol: TCP
+    - port: peer
+      protocol: TCP
+    - port: transfer
       protocol: TCP
   - ports:
     - port: health

@@ -532,6 +532,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "PORT")]
     pub peer_port: Option<u16>,
 
+    /// A second port of the admin API, on which workers fetch state from each other [default: --admin-port]
+    #[arg(long, value_name = "PORT")]
+    pub transfer_port: Option<u16>,
+
     /// Abort the current run when another worker is silent for this long
     #[arg(long, value_name = "TIME", default_value = "5 s", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
     pub link_timeout: Duration,

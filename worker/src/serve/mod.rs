@@ -175,14 +175,14 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: Hidden) -> Exit {
     let address = arguments.listen_address;
     let bound = async {
         let health = listener::bind(address, arguments.health_port).await?;
-        let admin = match certificates {
-            Some(_) => Some(listener::bind(address, arguments.admin_port).await?),
-            None => None,
-        };
+        let mut admin = Vec::new();
+        for port in [arguments.admin_port].into_iter().chain(arguments.transfer_port).filter(|_| certificates.is_some()) {
+            admin.push(listener::bind(address, port).await?);
+        }
         let membership = Membership::open(&arguments, certificates.as_ref(), previous_workers).await?;
         Ok::<_, Diagnostic>((health, admin, membership))
     };
-    let (health_listener, admin_listener, membership) = match bound.await {
+    let (health_listener, admin_listeners, membership) = match bound.await {
         Ok(listeners) => listeners,
         Err(error) => return refuse(&arguments, &error),
     };
@@ -205,7 +205,7 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: Hidden) -> Exit {
         return refuse(&arguments, &error);
     }
     tracing::info!(
-        admin = admin_listener.as_ref().map(local),
+        admin = admin_listeners.first().map(local),
         health = local(&health_listener),
         planner = arguments.planner,
         version = env!("CARGO_PKG_VERSION"),
@@ -221,11 +221,14 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: Hidden) -> Exit {
     let plain = answer::finished(plain, requests.clone());
     let mut services = vec![tokio::spawn(listener::serve(health_listener, None, plain, Limits::default(), shutdown.clone()))];
     let mut follow = None;
-    if let (Some(listener), Some(certificates)) = (admin_listener, certificates) {
+    if let Some(certificates) = certificates {
         let more = transfer.clone().map_or_else(Router::new, transfer::routes);
         let router = answer::finished(admin::routes(host.clone(), more, admin::REQUEST_TIME_MAX), requests);
-        let limits = Limits::default();
-        services.push(tokio::spawn(listener::serve(listener, Some(certificates.clone()), router, limits, shutdown)));
+        for listener in admin_listeners {
+            let serving =
+                listener::serve(listener, Some(certificates.clone()), router.clone(), Limits::default(), shutdown.clone());
+            services.push(tokio::spawn(serving));
+        }
         follow = Some(tokio::spawn(certificates.follow()));
     }
     let exit = match (host, file, transfer) {

@@ -40,7 +40,7 @@ impl Peers {
             Some(Server {
                 label: format!("worker {worker}"),
                 host: address.rsplit_once(':')?.0.to_owned(),
-                port: arguments.admin_port,
+                port: arguments.transfer_port.unwrap_or(arguments.admin_port),
                 name: PEER_NAME.to_owned(),
                 advertised: std::sync::Arc::default(),
                 headers: headers.clone(),

@@ -378,7 +378,8 @@ impl TemplateInput<'_> {
                 },
                 {
                     "from": [{"podSelector": {"matchLabels": names::selector(self.job)}}],
-                    "ports": [{"port": PEER_PORT, "protocol": "TCP"}],
+                    // By name, so that they follow the running pods through a change of `peerPort`.
+                    "ports": ([json!(PEER_PORT), json!("peer"), json!("transfer")].map(|port| json!({"port": port, "protocol": "TCP"}))),
                 },
                 {"ports": [{"port": "health", "protocol": "TCP"}]},
             ],
@@ -590,6 +591,19 @@ mod tests {
         };
         assert_eq!(selector(&spec(json!({"sql": {"inline": "SELECT 1"}}))), json!({"kubernetes.io/arch": "arm64"}));
         assert_eq!(selector(&full()), json!({"disk": "nvme"}));
+    }
+
+    #[test]
+    fn a_peer_port_leaves_the_usual_ports_to_the_mesh() {
+        let moved = spec(json!({"sql": {"inline": "SELECT 1"}, "replicas": 2, "storage": {"size": "1Gi"}, "peerPort": 17000}));
+        let template = plan(&moved).stateful_set(Scale { replicas: 2, ..scale() })["spec"]["template"].clone();
+        let (worker, annotations) = (&template["spec"]["containers"][0], &template["metadata"]["annotations"]);
+        let arguments = ["orders-{ordinal}.orders-workers.shop.svc:17000", "--transfer-port=17001"];
+        assert_eq!(worker["args"].as_array().unwrap()[4..], arguments);
+        assert_eq!(worker["ports"][3], json!({"name": "transfer", "containerPort": 17001, "protocol": "TCP"}));
+        assert_eq!(annotations["traffic.sidecar.istio.io/excludeOutboundPorts"], "17000,17001");
+        assert_eq!(annotations["config.linkerd.io/skip-inbound-ports"], "8080,8443,17000,17001");
+        assert_eq!(names::worker_spec(&moved).peer_port, Some(17000), "a change must restart the workers");
     }
 
     #[test]

@@ -207,6 +207,7 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
     worker.image.clone_from(&spec.image);
     worker.image_pull_secrets.clone_from(&spec.image_pull_secrets);
     worker.replicas = spec.replicas;
+    worker.peer_port = spec.peer_port;
     worker.config.clone_from(&spec.config);
     worker.resources.clone_from(&spec.resources);
     worker.max_parallelism = spec.max_parallelism;

@@ -232,27 +232,36 @@ fn job_volume(plan: &TemplateInput<'_>, version: u32) -> Value {
 fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
     let field =
         |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}});
-    let peers = format!("{}-{{ordinal}}.{}.{}.svc:{PEER_PORT}", plan.job, names::headless_service(plan.job), plan.namespace);
+    let peer_port = plan.spec.peer_port.unwrap_or(PEER_PORT);
+    let peers = format!("{}-{{ordinal}}.{}.{}.svc:{peer_port}", plan.job, names::headless_service(plan.job), plan.namespace);
     let container = &mut template["spec"]["containers"][0];
     // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
     container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers]);
     push(&mut container["env"], field(POD_NAME_VARIABLE, "metadata.name"));
     push(&mut container["env"], field(POD_IP_VARIABLE, "status.podIP"));
-    push(&mut container["ports"], json!({"name": "peer", "containerPort": PEER_PORT, "protocol": "TCP"}));
+    push(&mut container["ports"], json!({"name": "peer", "containerPort": peer_port, "protocol": "TCP"}));
+    let mut inbound_ports = format!("{HEALTH_PORT},{ADMIN_PORT},{peer_port}");
+    // Workers that are given an order fetch checkpoint files from each other's admin API.
+    let mut outbound_ports =
+        if version >= START_ORDER_VERSION { format!("{ADMIN_PORT},{PEER_PORT}") } else { PEER_PORT.to_string() };
+    if plan.spec.peer_port.is_some() {
+        let port = peer_port.saturating_add(1);
+        push(&mut container["args"], json!(format!("--transfer-port={port}")));
+        push(&mut container["ports"], json!({"name": "transfer", "containerPort": port, "protocol": "TCP"}));
+        (inbound_ports, outbound_ports) = (format!("{inbound_ports},{port}"), format!("{peer_port},{port}"));
+    }
     let by_host = json!({
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": {"matchLabels": names::selector(plan.job)},
     });
     push(&mut template["spec"]["topologySpreadConstraints"], by_host);
-    // Workers that are given an order fetch checkpoint files from each other's admin port.
-    let outbound_ports = if version >= START_ORDER_VERSION { format!("{ADMIN_PORT},{PEER_PORT}") } else { PEER_PORT.to_string() };
     // Peers have their own mTLS, and a proxy would hide a broken connection.
     let annotations = &mut template["metadata"]["annotations"];
     for (inbound, outbound) in [
         ("traffic.sidecar.istio.io/excludeInboundPorts", "traffic.sidecar.istio.io/excludeOutboundPorts"),
         ("config.linkerd.io/skip-inbound-ports", "config.linkerd.io/skip-outbound-ports"),
     ] {
-        annotations[inbound] = json!(format!("{HEALTH_PORT},{ADMIN_PORT},{PEER_PORT}"));
+        annotations[inbound] = json!(inbound_ports);
         annotations[outbound] = json!(outbound_ports);
     }
 }

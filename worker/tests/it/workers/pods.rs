@@ -33,6 +33,7 @@ pub struct Pods {
     pub uid: &'static str,
     /// Passed to every process when it starts.
     pub environment: Vec<(String, String)>,
+    pub arguments: Vec<&'static str>,
     /// Of each worker.
     pub cores: usize,
     /// How many of the last pods are not workers.
@@ -58,6 +59,7 @@ impl Pods {
             epoch: 1,
             uid: "uid",
             environment: Vec::new(),
+            arguments: Vec::new(),
             cores: 1,
             donors: 0,
             spec: json!({}),
@@ -131,6 +133,7 @@ impl Pods {
             .args(["--serving-directory=../serving", &format!("--sql-port={SQL_PORT}"), &format!("--https-port={HTTPS_PORT}")])
             .args([format!("--deploy-epoch={}", self.epoch), format!("--workers={}", self.workers())])
             .arg(format!("--peers={}{{ordinal}}:{PEER_PORT}", self.host))
+            .args(&self.arguments)
             .env("TIDERACE_POD_NAME", format!("orders-{worker}"))
             .env("TIDERACE_POD_IP", format!("{}{worker}", self.host))
             .envs(self.environment.iter().cloned())

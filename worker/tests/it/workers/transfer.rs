@@ -173,6 +173,24 @@ fn has_files(folder: &Path) -> bool {
 }
 
 #[test]
+fn state_moves_through_a_port_of_its_own() {
+    let mut site = Deployment::new(Vec::new());
+    site.pods.arguments.push("--transfer-port=18446");
+    site.change(1, Value::Null);
+    site.job.make_progress();
+    site.plan(2, Value::Null);
+    site.pods.start(1);
+    // Worker 0 is not there yet, and the first call to it shows the port.
+    let listener = std::net::TcpListener::bind(site.pods.address(0, 18446)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    until("a call to worker 0", || holds(listener.accept().is_ok(), ()));
+    drop(listener);
+    site.pods.start(0);
+    site.await_commit();
+    site.assert_all_rows_once();
+}
+
+#[test]
 fn state_follows_the_workers_through_rescales_and_edits() {
     let mut site = Deployment::new(Vec::new());
     site.change(1, Value::Null);
