@@ -67,14 +67,15 @@ impl Diagnostic {
         self
     }
 
-    /// Sets the hint.
+    /// Sets the hint. An [outage](Self::of_outage) stays one.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = Some(hint.into());
-        self
+        let is_outage = |hint: &String| hint.ends_with(OUTAGE_HINT);
+        let was_outage = self.hint.replace(hint.into()).as_ref().is_some_and(is_outage);
+        if was_outage && !self.hint.as_ref().is_some_and(is_outage) { self.of_outage() } else { self }
     }
 
-    /// Says that a server is away, so that the job may succeed unchanged when it is back. Call it after [`Self::hint`].
+    /// Says that a server is away, so that the job may succeed unchanged when it is back.
     #[must_use]
     pub fn of_outage(mut self) -> Self {
         self.hint = Some(self.hint.map_or_else(|| OUTAGE_HINT.to_owned(), |hint| format!("{hint}; {OUTAGE_HINT}")));

@@ -1,6 +1,7 @@
-//! Notices that the target of a sink's updates was emptied, or replaced by another of the same name. A job writes a key only when it changes,
-//! so the new one would lack all other keys for good.
+//! Notices that the target of a sink's updates was emptied, has gone back, or was replaced by another of the same name. A job writes a
+//! key only when it changes, so the target would lack all other keys for good.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -32,6 +33,9 @@ struct Record {
     name: String,
     identity: TargetIdentity,
     is_written: bool,
+    /// Where each partition of a log was last seen to end.
+    #[serde(default)]
+    ends: BTreeMap<i32, i64>,
 }
 
 /// What one worker's volume knows of a target.
@@ -60,7 +64,9 @@ impl KnownTarget {
         let mut records = own.into_iter().chain(others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here));
         // A job without state writes all its rows again.
         let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
-        let record = earlier.unwrap_or_else(|| Record { name: name.to_owned(), identity: found.clone(), is_written: false });
+        let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, ends: BTreeMap::new() };
+        let mut record = earlier.unwrap_or_else(new);
+        record.ends.retain(|_, _| checkpoints.version > 0);
         let this = Self { folder: checkpoints.folder.clone(), accepted: accepted.map(str::to_owned), record: record.into() };
         this.store(&this.record())?;
         Ok(Some(this))
@@ -87,6 +93,7 @@ impl KnownTarget {
             record.identity.storage.clone_from(&found.storage);
             if is_other_server {
                 record.identity.server.clone_from(&found.server);
+                record.ends.clear();
             }
             return Ok(self.store(&record)?);
         }
@@ -99,7 +106,26 @@ impl KnownTarget {
         }
         let partitions = if is_moved { known.partitions.min(found.partitions) } else { found.partitions };
         record.identity = TargetIdentity { partitions, ..found.clone() };
+        record.ends.clear();
         Ok(self.store(&record)?)
+    }
+
+    /// Fails with TR-3274 if a partition of the target's log ends earlier than it once did. Calls must not overlap with the
+    /// lookups of `ends`, as an older answer would look like a loss.
+    pub fn check_ends(&self, ends: BTreeMap<i32, i64>) -> Result<()> {
+        let mut record = self.record();
+        if record.ends == ends {
+            return Ok(());
+        }
+        let lost =
+            |(partition, known): (&i32, &i64)| Some((*partition, *known, *ends.get(partition).filter(|end| *end < known)?));
+        if let Some((partition, known, end)) = record.ends.iter().find_map(lost).filter(|_| record.is_written) {
+            let message =
+                format!("{} has lost records: partition {partition} ends at {end}, but had reached {known}", record.name);
+            self.accept(&format!("{partition}:{known}"), message)?;
+        }
+        record.ends = ends;
+        self.store(&record)
     }
 
     /// Call it before rows are written.

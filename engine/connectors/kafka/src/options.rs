@@ -68,7 +68,7 @@ macro_rules! with_common {
             option("sink.transactional-id-prefix", Text, Some("tiderace"), "The prefix of a sink's transactional id and consumer group."),
             option(FENCING, Bool, Some("true"), "Whether an at-least-once sink of upserts or a changelog writes in short transactions, so that the broker rejects late records of earlier runs. With either guarantee, whether the job refuses to go back to a state that is older than the topic's updates."),
             option(PARTIAL_COMMITS, Bool, Some("false"), "With exactly-once delivery of upserts or a changelog, commit each checkpoint even while a `postgres-cdc` source is in the middle of its snapshot or of a transaction."),
-            option(ACCEPT_LOSS, Text, None, "Lets a sink of updates go on although its topic was created again. TR-3274 gives the value, which accepts only that loss."),
+            option(ACCEPT_LOSS, Text, None, "Lets a sink of updates go on although its topic was created again or has lost records. TR-3274 gives the value, which accepts only that loss."),
             option("sink.on-too-large", Choice(REJECT_OR_SKIP), Some("reject"), "How to handle a record that is too large: `reject` applies `on_error`; `skip` drops and counts it, even if it is already part of a checkpoint."),
             option("sink.on-invalid-timestamp", Choice(REJECT_OR_SKIP), Some("reject"), "How to handle a record whose timestamp is outside the topic's limits: `reject` applies `on_error`; `skip` drops and counts it, even if it is already part of a checkpoint."),
             option("sink.on-unknown-commit", Choice(ON_UNKNOWN_COMMIT), Some("fail"), "What to do when the broker no longer knows whether the last checkpoint's rows were sent (TR-3204)."),

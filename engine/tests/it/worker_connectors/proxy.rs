@@ -32,6 +32,12 @@ fn wait_for(flag: &AtomicBool) {
 
 impl Proxy {
     pub fn start(server_port: u16) -> Self {
+        Self::changing(server_port, |_| {})
+    }
+
+    /// `change` gets each piece of a response before the client does.
+    pub fn changing(server_port: u16, change: impl Fn(&mut [u8]) + Send + Sync + 'static) -> Self {
+        let change = Arc::new(change);
         let listener = TcpListener::bind((HOST, 0)).unwrap();
         let (port, state) = (listener.local_addr().unwrap().port(), Arc::<State>::default());
         let shared = state.clone();
@@ -42,8 +48,8 @@ impl Proxy {
                     (client.try_clone().unwrap(), server.try_clone().unwrap(), Arc::<AtomicBool>::default());
                 let (state, held) = (shared.clone(), is_held.clone());
                 std::thread::spawn(move || requests(from, to, &state, &held));
-                let state = shared.clone();
-                std::thread::spawn(move || responses(server, client, [server_port, port], &state, &is_held));
+                let (state, change) = (shared.clone(), change.clone());
+                std::thread::spawn(move || responses(server, client, [server_port, port], &state, &is_held, &*change));
             }
         });
         Self { port, state }
@@ -85,13 +91,21 @@ fn requests(mut client: TcpStream, mut server: TcpStream, state: &State, is_held
 }
 
 /// A Kafka broker names its own address, which is replaced by the proxy's.
-fn responses(mut server: TcpStream, mut client: TcpStream, ports: [u16; 2], state: &State, is_held: &AtomicBool) {
+fn responses(
+    mut server: TcpStream,
+    mut client: TcpStream,
+    ports: [u16; 2],
+    state: &State,
+    is_held: &AtomicBool,
+    change: &dyn Fn(&mut [u8]),
+) {
     let [own, proxied] = ports.map(|port| [HOST.as_bytes(), &u32::from(port).to_be_bytes()].concat());
     let mut buffer = vec![0; 1 << 16];
     while let Ok(length @ 1..) = server.read(&mut buffer) {
         while let Some(at) = buffer[..length].windows(own.len()).position(|part| part == own) {
             buffer[at..at + own.len()].copy_from_slice(&proxied);
         }
+        change(&mut buffer[..length]);
         drop(client.write_all(&buffer[..length]));
         state.is_answered.fetch_or(is_held.load(SeqCst) && state.is_released.load(SeqCst), SeqCst);
     }

@@ -241,6 +241,8 @@ impl Committer {
             step(&self.address.id, "committed")?;
             self.outbox.note_sent(version, &files)?;
             step(&self.address.id, "noted")?;
+            // Notes where these records end.
+            self.known.as_ref().map(|known| known.try_check()).transpose()?;
         }
         Ok(())
     }

@@ -102,6 +102,10 @@ fn numbers(range: std::ops::Range<i64>) -> Vec<String> {
     sorted(range.map(|n| format!("{{\"n\":{n}}}")))
 }
 
+fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
+    bytes.windows(part.len()).position(|window| window == part)
+}
+
 fn random(below: u64) -> u64 {
     RandomState::new().hash_one(0) % below
 }

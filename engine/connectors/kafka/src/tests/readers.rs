@@ -1,12 +1,14 @@
 //! The native reader and librdkafka deliver the same records.
 
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::broker::{Broker, SHARED, done};
+use super::proxy::Proxy;
 use super::*;
 use crate::connect::SourcePoll;
 use crate::error::Code;
@@ -123,6 +125,45 @@ fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
     assert_eq!(select(&table(&[]), sum, 1), ["30 1435"]);
     let error = refusal(&[NATIVE]);
     assert!(error.message.contains("message format 1"), "{error}");
+}
+
+/// A bounded table of numbers that is read through a proxy.
+fn behind(proxy: &Proxy, topic: &str, options: &[&str]) -> String {
+    let table = SHARED.table("t (n BIGINT)", topic, &[options, &[BOUNDED]].concat());
+    table.replace(&format!(":{}'", SHARED.port), &format!(":{}'", proxy.port))
+}
+
+#[test]
+fn librdkafka_takes_over_when_the_broker_names_a_preferred_replica() {
+    SHARED.topic("preferred", 1);
+    SHARED.send_numbers("preferred", 1, 0..30);
+    let naming_once = || {
+        // The last stable offset, the first offset, no aborted transactions, and no preferred replica.
+        let usual = [&30_i64.to_be_bytes()[..], &[0; 8], &[1], &[0xff; 4]].concat();
+        let has_named = AtomicBool::new(false);
+        Proxy::changing(SHARED.port, move |response| {
+            if let Some(at) = find(response, &usual).filter(|_| !has_named.swap(true, Ordering::Relaxed)) {
+                response[at + 17..at + 21].copy_from_slice(&1_i32.to_be_bytes());
+            }
+        })
+    };
+    assert_eq!(select(&behind(&naming_once(), "preferred", &[]), "SELECT count(*) AS c FROM t", 1), ["30"]);
+    let error = run(job(&(behind(&naming_once(), "preferred", &[NATIVE]) + reading::TOTALS))).unwrap_err();
+    assert!(error.message.contains("fetches from followers"), "{error}");
+}
+
+#[test]
+fn lookups_take_as_long_as_the_request_timeout_allows() {
+    SHARED.topic("slow-lookups", 1);
+    SHARED.send_numbers("slow-lookups", 1, 0..10);
+    let proxy = Proxy::changing(SHARED.port, |response| {
+        let is_metadata_of_topic = find(response, b"127.0.0.1").and(find(response, b"slow-lookups")).is_some();
+        if is_metadata_of_topic {
+            std::thread::sleep(crate::client::REQUEST + Duration::from_millis(200));
+        }
+    });
+    let table = behind(&proxy, "slow-lookups", &["'properties.request.timeout.ms' = '60000'"]);
+    assert_eq!(select(&table, "SELECT count(*) AS c FROM t", 1), ["10"]);
 }
 
 /// librdkafka goes on at its old offset if the new topic has it. There are several rounds, as the assigner may notice first.

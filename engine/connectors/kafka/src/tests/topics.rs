@@ -1,11 +1,15 @@
 //! A job's topics are edited, copied, deleted, enlarged and unknown for a while.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use rdkafka::producer::{BaseRecord, Producer};
 
 use super::broker::{Broker, SHARED, done};
 use super::exactly_once::{EARLIEST, ONCE};
 use super::fencing::{await_coordinators, row};
+use super::proxy::Proxy;
 use super::reading::TOTALS;
 use super::*;
 use crate::error::{Code, Diagnostic};
@@ -274,46 +278,111 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
     }
 }
 
-/// After each event the topic has the batch answer. A topic that was created again comes last, and stops the job.
+/// A job that counts numbers, and reaches the broker through a proxy that can hide its topics.
+struct World<'b> {
+    broker: &'b Broker,
+    option: &'static str,
+    /// The input and the output.
+    topics: [String; 2],
+    partitions: [usize; 2],
+    sink: String,
+    directory: tempfile::TempDir,
+    proxy: Proxy,
+    is_hidden: Arc<AtomicBool>,
+}
+
+impl<'b> World<'b> {
+    fn new(broker: &'b Broker, name: &str, option: &'static str) -> Self {
+        let (topics, is_hidden) = ([format!("world-{name}-in"), format!("world-{name}")], Arc::<AtomicBool>::default());
+        topics.iter().for_each(|topic| broker.topic(topic, 1));
+        // In metadata, an error code precedes a topic's name.
+        let known = topics.clone().map(|topic| [&[0, 0, topic.len() as u8 + 1], topic.as_bytes()].concat());
+        let hides = is_hidden.clone();
+        let proxy = Proxy::changing(broker.port, move |response| {
+            if hides.load(Ordering::Relaxed) && find(response, b"127.0.0.1").is_some() {
+                known.iter().for_each(|known| find(response, known).into_iter().for_each(|at| response[at + 1] = UNKNOWN_TOPIC));
+            }
+        });
+        let (sink, directory) = ("o".to_owned(), tempfile::tempdir().unwrap());
+        Self { broker, option, topics, partitions: [1, 1], sink, directory, proxy, is_hidden }
+    }
+
+    fn job(&self, more: &[&str]) -> PipelineBuilder {
+        let sql = counting(self.broker, &self.topics[1], &[&[self.option], more].concat())
+            .replace(&format!(":{}'", self.broker.port), &format!(":{}'", self.proxy.port))
+            .replace(" o ", &format!(" {} ", self.sink));
+        kept(&sql, self.directory.path())
+    }
+
+    /// One run, after which the output has `count` for each key. The events are more partitions of either topic, a crash, a new
+    /// name for the sink, and a second in which the broker doesn't know the topics.
+    fn round(&mut self, count: i64, event: usize, cores: usize) {
+        self.is_hidden.store(event == 4, Ordering::Relaxed);
+        let pipeline = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_secs((event == 4).into()));
+                self.is_hidden.store(false, Ordering::Relaxed);
+            });
+            self.job(&[]).cores(cores).start().unwrap()
+        });
+        if let Some(partitions) = self.partitions.get_mut(event) {
+            *partitions += 1;
+            let more = NewPartitions::new(&self.topics[event], *partitions);
+            done(self.broker.admin.create_partitions([&more], &AdminOptions::new())).unwrap();
+        }
+        self.broker.send_numbers(&self.topics[0], self.partitions[0] as i64, 0..8);
+        until(|| {
+            assert!(!pipeline.is_finished(), "{}, round {count}: {:?}", self.topics[1], pipeline.wait().err());
+            self.broker.latest(&self.topics[1], 1) == sorted((0..8).map(|k| row(k, count)))
+        });
+        if event == 2 {
+            pipeline.abort();
+            drop(pipeline.wait());
+        } else {
+            pipeline.stop().unwrap();
+            self.sink.extend((event == 3).then_some('x'));
+        }
+    }
+}
+
+const UNKNOWN_TOPIC: u8 = 3;
+
+/// After each event the topic has the batch answer. A topic that was created again or has gone back comes last, and stops the job.
 #[test]
 fn random_events_around_topics_give_the_right_rows_or_an_error() {
-    let broker = &*SHARED;
-    await_coordinators(broker);
-    for (mut seed, (name, option)) in (1_u64..).zip(DELIVERIES) {
-        let mut below = |limit: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (seed >> 33) % limit
-        };
-        let (topics, directory) = ([format!("world-{name}-in"), format!("world-{name}")], tempfile::tempdir().unwrap());
-        topics.iter().for_each(|topic| broker.topic(topic, 1));
-        let (mut partitions, mut sink) = ([1, 1], "o".to_owned());
-        let job = |sink: &str, cores| {
-            let sql = counting(broker, &topics[1], &[option]).replace("TABLE o ", &format!("TABLE {sink} "));
-            kept(&sql.replace("INTO o ", &format!("INTO {sink} ")), directory.path()).cores(cores)
-        };
-        for count in 1..=tiderace_testing::rounds(4_i64, 16) {
-            let (event, pipeline) = (below(4) as usize, job(&sink, 1 + below(2) as usize).start().unwrap());
-            if let Some(partitions) = partitions.get_mut(event) {
-                *partitions += 1;
-                let more = NewPartitions::new(&topics[event], *partitions);
-                done(broker.admin.create_partitions([&more], &AdminOptions::new())).unwrap();
-            }
-            broker.send_numbers(&topics[0], partitions[0] as i64, 0..8);
-            until(|| {
-                assert!(!pipeline.is_finished(), "{name}, round {count}: {:?}", pipeline.wait().err());
-                broker.latest(&topics[1], 1) == sorted((0..8).map(|k| row(k, count)))
-            });
-            if event == 2 {
-                pipeline.abort();
-                drop(pipeline.wait());
-            } else {
-                pipeline.stop().unwrap();
-                sink.extend((event == 3).then_some('x'));
-            }
+    let broker = &Broker::with_coordinators();
+    let (mut seed, mut worlds) = (1_u64, Vec::new());
+    let mut below = |limit: u64| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        ((seed >> 33) % limit) as usize
+    };
+    for (turn, (name, option)) in DELIVERIES.into_iter().enumerate() {
+        let losses = (0..4).cycle().skip(2 * turn).take(tiderace_testing::rounds(2, 4));
+        for (lost, has_gone_back) in losses.map(|loss| (loss % 2, loss == 1 || loss == 2)) {
+            let mut world = World::new(broker, &format!("{name}-{lost}-{has_gone_back}"), option);
+            let last = tiderace_testing::rounds(3, 8);
+            (1..last).for_each(|count| world.round(count, below(5), 1 + below(2)));
+            world.round(last, 3 + lost, 1);
+            worlds.push((world, lost, has_gone_back));
         }
-        let lost = below(2) as usize;
-        delete(broker, &topics[lost]);
-        broker.topic(&topics[lost], partitions[lost] as i32);
-        assert_eq!(run(job(&sink, 1)).unwrap_err().code, [Code::RecordsGone, Code::CommitMismatch][lost], "{name}");
+    }
+    broker.script("kill");
+    for (world, lost, _) in worlds.iter().filter(|(_, _, has_gone_back)| *has_gone_back) {
+        std::fs::write(broker.first_segment(&world.topics[*lost]), "").unwrap();
+    }
+    broker.script("start");
+    await_coordinators(broker);
+    for (world, lost, has_gone_back) in worlds {
+        if !has_gone_back {
+            delete(broker, &world.topics[lost]);
+            broker.topic(&world.topics[lost], world.partitions[lost] as i32);
+        }
+        let error = run(world.job(&[])).unwrap_err();
+        assert_eq!(error.code, [Code::RecordsGone, Code::CommitMismatch][lost], "{}: {error}", world.topics[1]);
+        if lost == 1 && has_gone_back {
+            let pipeline = world.job(&[error.hint.unwrap().rsplit_once("set ").unwrap().1]).start().unwrap();
+            broker.send_numbers(&world.topics[0], 1, 8..9);
+            until(|| !pipeline.is_finished() && broker.latest(&world.topics[1], 1).contains(&row(8, 1)));
+        }
     }
 }
