@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use crate::cluster::pod_processes;
 use crate::job::{Job, condition, endless, manifest, with};
 use crate::namespace::Namespace;
 use crate::wait::{secs, until};
@@ -29,6 +30,24 @@ pub async fn killed_worker_comes_back(ns: Namespace) -> Result<()> {
         ensure!(restarts.as_object().is_some() || restarts.as_u64() > Some(0), "restarts in the status: {restarts}");
     }
     ns.event("killed", &["WorkerLost"], "").await?;
+    Ok(())
+}
+
+/// State whose budget is larger than its pod ends the job with a cause, before the kernel kills it.
+pub async fn state_fills_a_small_pod(ns: Namespace) -> Result<()> {
+    let sql = "SET 'engine.memory' = '1 GiB';
+        CREATE TABLE d (n BIGINT, s STRING) WITH (connector = 'datagen', 'rows-per-second' = '3000', 'fields.s.length' = '2400');
+        CREATE TABLE o (n BIGINT, s STRING) WITH (connector = 'blackhole');
+        INSERT INTO o SELECT n, max(s) FROM d GROUP BY n;";
+    let job = Job::apply(&ns, &manifest("grows", sql)).await?;
+    job.ready("Running").await?;
+    let uid = job.worker().await?.uid().context("no uid")?;
+    let process = pod_processes(&uid, "tiderace")?.pop().context("no process")?;
+    let environment = std::fs::read_to_string(format!("/proc/{process}/environ"))?;
+    ensure!(environment.contains("MIMALLOC_ALLOW_THP=0"), "the allocator keeps its usual reserves");
+    let cause =
+        job.until("has failed", secs(180), |job| job.pointer("/status/restarts/lastReason").cloned().context("not yet")).await?;
+    ensure!(cause.as_str().is_some_and(|cause| cause.contains("TR-2009") && cause.contains("holds")), "the cause is {cause}");
     Ok(())
 }
 

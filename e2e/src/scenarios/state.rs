@@ -79,6 +79,15 @@ async fn snapshots(ns: &Namespace, trigger: &str) -> Result<Vec<Value>> {
     Ok(found)
 }
 
+/// Argo CD deletes in the foreground, where the garbage collector doesn't wait for the job's finalizer.
+pub async fn foreground_deletion_takes_a_snapshot(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &with(counter("counter", ""), "/snapshots", json!({"onDeletion": true}))).await?;
+    settled(&job, "Empty").await?;
+    let delete = ["-n", ns.name(), "delete", "streamingjob", "counter", "--cascade=foreground", "--timeout=180s"];
+    ns.cluster().kubectl(&delete).await?;
+    snapshots(&ns, "Deletion").await.map(drop)
+}
+
 /// An edit keeps the state, one that would drop it waits, and a second job starts from the snapshot that the first edit left.
 pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &counter("counter", "")).await?;

@@ -344,6 +344,21 @@ mod tests {
     }
 
     #[test]
+    fn a_replaced_pod_is_a_restart_but_no_failure() {
+        let metrics = Metrics::new();
+        let counts = |restarts| {
+            let mut status = status(Phase::Running, None);
+            status.restarts = serde_json::from_value(restarts).unwrap();
+            metrics.update_job(&job("a"), &status);
+            [&metrics.0.job_restarts, &metrics.0.job_failures].map(|counter| counter.with_label_values(&["shop", "orders"]).get())
+        };
+        assert_eq!(counts(json!({"count": 0})), [0, 0]);
+        assert_eq!(counts(json!({"count": 3})), [3, 0]);
+        let failed = json!({"count": 4, "window": ["2026-01-01T00:00:00Z"]});
+        assert_eq!([counts(failed.clone()), counts(failed)], [[4, 1]; 2]);
+    }
+
+    #[test]
     fn a_job_has_series_for_what_is_and_none_for_what_is_gone() {
         let metrics = Metrics::new();
         metrics.update_job(&job("a"), &status(Phase::Starting, Some(5)));

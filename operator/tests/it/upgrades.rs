@@ -669,6 +669,21 @@ async fn a_deletion_without_its_final_snapshot_keeps_the_volumes() {
 }
 
 #[tokio::test]
+async fn a_change_waits_while_a_hosted_worker_has_no_node() {
+    let mut world = new_world();
+    world.server.state().workers.ordered.is_shared = true;
+    start(&mut world, json!({"replicas": 3, "config": {"checkpoint.directory": "s3://b/orders"}})).await;
+    world.server.state().workers.no_room = true;
+    world.server.state().remove(&("pods".into(), "shop".into(), "orders-2".into()));
+    world.until("hosted", |server| condition(&job(server), "WorkerMissing")["reason"] == "HostedBySurvivor").await;
+    world.change(sql(FITTING));
+    world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
+    assert_eq!((&status(&world)["phase"], &status(&world)["epoch"]), (&json!("Running"), &json!(1)));
+    world.server.state().workers.no_room = false;
+    world.until("the change is made", |server| job(server)["status"]["epoch"] == 2).await;
+}
+
+#[tokio::test]
 async fn with_checkpoints_in_a_bucket_a_lost_worker_is_hosted_and_comes_back() {
     let mut world = new_world();
     world.server.state().workers.ordered.is_shared = true;

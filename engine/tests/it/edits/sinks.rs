@@ -156,3 +156,23 @@ fn a_target_that_the_job_has_left_is_written_again_only_with_consent() {
     job.start(&small("renamed"), 1).stop();
     assert_eq!(job.output("p"), Net::from([("k=2 total=20".to_owned(), 1)]));
 }
+
+#[test]
+fn rows_with_nulls_are_retracted_when_a_left_join_becomes_an_inner_one() {
+    let sql = |join: &str| {
+        format!(
+            "CREATE TABLE loans (reader STRING, is_back BOOLEAN) WITH (connector = 'memory');
+             CREATE VIEW lent AS SELECT reader, count(*) AS n FROM loans GROUP BY reader;
+             CREATE VIEW back AS SELECT reader, count(*) AS n FROM loans WHERE is_back GROUP BY reader;
+             CREATE TABLE o (reader STRING, lent BIGINT, back BIGINT) WITH (${{o}});
+             INSERT INTO o SELECT lent.reader, lent.n, back.n FROM lent {join} back ON lent.reader = back.reader;"
+        )
+    };
+    let job = EditedJob::new(&[]);
+    let run = job.start(&sql("LEFT JOIN"), 1);
+    run.insert("loans", &[json!({"reader": "a", "is_back": true}), json!({"reader": "b", "is_back": false})]);
+    run.stop();
+    assert_eq!(job.output("o").len(), 2);
+    job.start(&sql("JOIN"), 1).finish();
+    assert_eq!(job.output("o"), Net::from([("back=1 lent=1 reader=a".to_owned(), 1)]));
+}

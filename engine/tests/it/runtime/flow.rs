@@ -5,10 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use tiderace_engine::batch::DeltaBatch;
-use tiderace_engine::connect::{ChangelogMode, Ring};
+use arrow::array::{RecordBatch, StringArray};
+use arrow::datatypes::SchemaRef;
+use tiderace_engine::batch::{DeltaBatch, Weights};
+use tiderace_engine::connect::{ChangelogMode, CoreInit, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use tiderace_engine::error::Result;
-use tiderace_engine::ids::CoreId;
+use tiderace_engine::ids::{CoreId, SplitId};
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use tiderace_engine::runtime::graph::{Input, Role, Route};
 use tiderace_engine::runtime::{Job, JobOptions};
@@ -212,4 +214,56 @@ fn a_mark_in_many_slices_does_not_stop_the_core() {
     eventually("the slow mark is through", || job.progress().node("slow").unwrap().epoch.0 >= 2 || job.is_finished());
     job.stop();
     ended(&job).unwrap();
+}
+
+/// Has one row of 64 KiB for each of three polls, and records how many rows they ask for.
+#[derive(Clone, Debug)]
+struct WideRows(Ring, Arc<Mutex<Vec<usize>>>);
+
+impl WideRows {
+    fn row() -> RecordBatch {
+        RecordBatch::try_from_iter([("text", Arc::new(StringArray::from(vec!["x".repeat(64 << 10)])) as _)]).unwrap()
+    }
+}
+
+impl Source for WideRows {
+    fn schema(&self) -> SchemaRef {
+        Self::row().schema()
+    }
+    fn is_bounded(&self) -> bool {
+        true
+    }
+    fn is_append_only(&self) -> bool {
+        true
+    }
+    fn ring(&self) -> Ring {
+        self.0
+    }
+    fn open(&self, _init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl SourceReader for WideRows {
+    fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        let (mut asked, split) = (self.1.lock().unwrap(), SplitId(0));
+        asked.push(rows_max);
+        out.extend((asked.len() == 1).then_some(SourceEvent::SplitOpened(split)));
+        out.push(SourceEvent::Rows(SourceBatch { split, rows: Self::row(), weights: Weights::Ones(1), rejected: Vec::new() }));
+        out.extend((asked.len() == 3).then_some(SourceEvent::SplitFinished(split)));
+        Ok(if asked.len() == 3 { SourcePoll::Finished } else { SourcePoll::More })
+    }
+}
+
+#[test]
+fn a_source_of_wide_rows_is_asked_for_fewer() {
+    for ring in [Ring::Core, Ring::Io] {
+        let (mut build, source, mut sink) = (Build::default(), WideRows(ring, Arc::default()), Collect::new(Ring::Core));
+        sink.counts_only = true;
+        let node = build.source("in", source.clone(), None);
+        build.sink("out", node, &sink, ChangelogMode::Append, vec![]);
+        ended(&Job::start(build.graph, options(1))).unwrap();
+        let asked = source.1.lock().unwrap();
+        assert!(asked[0] > 1000 && asked[2] <= 64, "{ring:?}: {asked:?}");
+    }
 }

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import samples
 import servers
+from pyiceberg.manifest import write_manifest_list
 from pyiceberg.transforms import BucketTransform, parse_transform
 from pyiceberg.types import LongType, StringType
 from servers import catalog
@@ -46,6 +47,20 @@ def all_types(version):
             spec.add_identity(column)
     table.append(samples.WITH_UUID[1:])
     return name
+
+
+def upgraded_without_counts():
+    """Its list of version 1 doesn't count the files and rows of its manifest, as those of early writers."""
+    table = catalog().create_table("db.no_counts", PLAIN, properties={"format-version": "1"})
+    append(table, [1], "a")
+    snapshot = table.current_snapshot()
+    [manifest] = snapshot.manifests(table.io)
+    for count in range(7, 13):
+        manifest[count] = None
+    with write_manifest_list(1, table.io.new_output(snapshot.manifest_list), snapshot.snapshot_id, None, None, "null") as out:
+        out.add_manifests([manifest])
+    table.transaction().upgrade_table_version(2).commit_transaction()
+    return "db.no_counts"
 
 
 def evolved():

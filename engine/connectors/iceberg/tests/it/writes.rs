@@ -34,6 +34,14 @@ fn rewritten_manifests_keep_partition_values_of_all_types() {
 }
 
 #[test]
+fn a_manifest_without_counts_is_rewritten() {
+    skip_without_peer!();
+    let table = Table::rest(&peer!(foreign.upgraded_without_counts() -> String));
+    table.insert(PLAIN, "(2, 'b')").unwrap();
+    table.assert_all_read(PLAIN, &["1|a", "2|b"]);
+}
+
+#[test]
 fn upserts_leave_one_delete_file_for_each_data_file() {
     skip_without_peer!();
     for table in [Table::local(), Table::new("").in_warehouse("s3://tiderace/hadoop").with_s3(), Table::rest("db.upserts")] {

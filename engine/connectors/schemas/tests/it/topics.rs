@@ -189,8 +189,8 @@ impl Servers {
              INSERT INTO b SELECT 1, s FROM a"
         );
         let producer: BaseProducer = self.config().set("enable.idempotence", "true").create().unwrap();
-        let ids = ["first", "second"].map(|doc| {
-            let id = register(doc);
+        let ids = [("first", "b"), ("second", "b"), ("third", "renamed")].map(|(doc, sink)| {
+            let (id, sql) = (register(doc), sql.replace(" b ", &format!(" {sink} ")));
             producer.send(BaseRecord::<(), _>::to("scores").payload(doc)).unwrap();
             producer.flush(TIMEOUT).unwrap();
             let job = self.job(&sql).checkpoints(self.home.path().join("board")).start().unwrap();
@@ -203,7 +203,7 @@ impl Servers {
             "CREATE TABLE b (id BYTES, s STRING) WITH (${{topic}}'board', ${{bounded}}, {format}, 'key.format' = 'raw');
              SELECT count(*) AS n, count(DISTINCT id) AS different FROM b"
         ));
-        assert_eq!(keys.unwrap(), net([(1, json!({ "n": 2, "different": 1 }))]));
+        assert_eq!(keys.unwrap(), net([(1, json!({ "n": 3, "different": 1 }))]));
     }
 
     fn schema_ids_in_headers(&self, producer: &BaseProducer) {
