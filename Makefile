@@ -7,8 +7,12 @@ SHELL := /bin/bash
 CACHE := $(if $(XDG_CACHE_HOME),$(XDG_CACHE_HOME),$(HOME)/.cache)/tiderace
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 export RUST_BACKTRACE ?= 0
+COMMA := ,
+# The tests' servers are on loopback.
+export no_proxy := $(addsuffix $(COMMA),$(or $(no_proxy),$(NO_PROXY)))127.0.0.1,localhost
+export NO_PROXY := $(no_proxy)
 
-TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
+TIDERACE := $(CARGO_TARGET_DIR)/$(addsuffix /,$(CARGO_BUILD_TARGET))release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions check-arm64 test-package e2e e2e-core
@@ -37,8 +41,8 @@ services: ## Also install the servers, clients and browser that tests use
 run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg and MongoDB)
 	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
 	@echo
-	$(TIDERACE) run examples/bids-by-channel.yaml -D events=$(EVENTS)
-	@examples/what-next $(TIDERACE)
+	"$(TIDERACE)" run examples/bids-by-channel.yaml -D events=$(EVENTS)
+	@examples/what-next "$(TIDERACE)"
 
 # Steps run in this order. Everything is compiled before the first test starts, as some tests have timeouts that load would break.
 test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continues after a failure)
@@ -50,10 +54,10 @@ test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mut
 	+@TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
 	  test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
 
-test-crate: ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
+test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
 
-slt: ## Run the SQL tests of one file in engine/tests/slt (FILE=join), or of all
+slt: setup ## Run the SQL tests of one file in engine/tests/slt (FILE=join), or of all
 	@.ci/test-crate engine $(if $(FILE),--exact slt::$(basename $(notdir $(FILE))),slt::)
 
 check-format:
@@ -71,7 +75,7 @@ rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 
 build-tests:
-	@[ -d $(CARGO_TARGET_DIR)/debug ] || echo "The first run compiles for up to an hour on two cores, and needs about 30 GB of disk, most of it in $(CACHE)."
+	@[ -d "$(CARGO_TARGET_DIR)/debug" ] || echo "The first run compiles for up to an hour on two cores, and needs about 30 GB of disk, most of it in $(CACHE)."
 	cargo build --workspace --locked --bins --tests
 
 build-all:
