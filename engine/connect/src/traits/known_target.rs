@@ -1,11 +1,12 @@
 //! Notices that the target of a sink's updates was emptied, has gone back, or was replaced by another of the same name. A job writes a
 //! key only when it changes, so the target would lack all other keys for good.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
@@ -33,9 +34,9 @@ struct Record {
     name: String,
     identity: TargetIdentity,
     is_written: bool,
-    /// Where each partition of a log was last seen to end.
+    /// See [`KnownTarget::contents`].
     #[serde(default)]
-    ends: BTreeMap<i32, i64>,
+    contents: Value,
 }
 
 /// What one worker's volume knows of a target.
@@ -64,9 +65,11 @@ impl KnownTarget {
         let mut records = own.into_iter().chain(others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here));
         // A job without state writes all its rows again.
         let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
-        let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, ends: BTreeMap::new() };
+        let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
         let mut record = earlier.unwrap_or_else(new);
-        record.ends.retain(|_, _| checkpoints.version > 0);
+        if checkpoints.version == 0 {
+            record.contents = Value::Null;
+        }
         let this = Self { folder: checkpoints.folder.clone(), accepted: accepted.map(str::to_owned), record: record.into() };
         this.store(&this.record())?;
         Ok(Some(this))
@@ -93,7 +96,7 @@ impl KnownTarget {
             record.identity.storage.clone_from(&found.storage);
             if is_other_server {
                 record.identity.server.clone_from(&found.server);
-                record.ends.clear();
+                record.contents = Value::Null;
             }
             return Ok(self.store(&record)?);
         }
@@ -106,26 +109,26 @@ impl KnownTarget {
         }
         let partitions = if is_moved { known.partitions.min(found.partitions) } else { found.partitions };
         record.identity = TargetIdentity { partitions, ..found.clone() };
-        record.ends.clear();
+        record.contents = Value::Null;
         Ok(self.store(&record)?)
     }
 
-    /// Fails with TR-3274 if a partition of the target's log ends earlier than it once did. Calls must not overlap with the
-    /// lookups of `ends`, as an older answer would look like a loss.
-    pub fn check_ends(&self, ends: BTreeMap<i32, i64>) -> Result<()> {
-        let mut record = self.record();
-        if record.ends == ends {
-            return Ok(());
-        }
-        let lost =
-            |(partition, known): (&i32, &i64)| Some((*partition, *known, *ends.get(partition).filter(|end| *end < known)?));
-        if let Some((partition, known, end)) = record.ends.iter().find_map(lost).filter(|_| record.is_written) {
-            let message =
-                format!("{} has lost records: partition {partition} ends at {end}, but had reached {known}", record.name);
-            self.accept(&format!("{partition}:{known}"), message)?;
-        }
-        record.ends = ends;
-        self.store(&record)
+    /// What the sink has noted of the target's contents. It is forgotten when the target is replaced or moves to another server.
+    #[must_use]
+    pub fn contents<T: DeserializeOwned + Default>(&self) -> T {
+        T::deserialize(&self.record().contents).unwrap_or_default()
+    }
+
+    /// Stores [`Self::contents`] if they have changed.
+    pub fn note_contents(&self, contents: &impl Serialize) -> Result<()> {
+        let (mut record, new) = (self.record(), serde_json::to_value(contents).map_err(Diagnostic::internal)?);
+        if std::mem::replace(&mut record.contents, new) == record.contents { Ok(()) } else { self.store(&record) }
+    }
+
+    /// Fails with TR-3274 if the job has written to the target, unless the user has accepted the loss `id`.
+    pub fn report_loss(&self, id: &str, evidence: &str) -> Result<()> {
+        let record = self.record();
+        if record.is_written { self.accept(id, format!("{} has lost records: {evidence}", record.name)) } else { Ok(()) }
     }
 
     /// Call it before rows are written.

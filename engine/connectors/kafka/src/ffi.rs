@@ -9,11 +9,13 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::ClientContext;
 use rdkafka::bindings as c;
+use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::topic_partition_list::TopicPartitionListElem;
+use rdkafka::{ClientContext, Offset};
 
-use crate::client::Client;
+use crate::client::{Client, list};
 
 /// How many records are taken from a queue at once: few enough to be still in the cache when they are freed.
 pub const BATCH: usize = 256;
@@ -473,6 +475,18 @@ pub fn list_offsets<C: ClientContext>(
         RDKafkaErrorCode::NoError => Ok(()),
         error => Err(KafkaError::OffsetFetch(error)),
     }
+}
+
+/// The end offset and the leader epoch of a topic's first partitions. The epoch is -1 if the broker doesn't tell.
+pub fn log_ends(client: &Client, topic: &str, partitions: i32) -> KafkaResult<Vec<(i64, i32)>> {
+    let mut ends = list((0..partitions).map(|at| (topic, at, Offset::End)))?;
+    list_offsets(client.consumer.client(), &mut ends, client.lookup_timeout())?;
+    let end = |(at, one): (usize, TopicPartitionListElem<'_>)| match one.error().map(|()| one.offset())? {
+        // SAFETY: the list is alive, and has this element.
+        Offset::Offset(end) => Ok((end, unsafe { c::rd_kafka_topic_partition_get_leader_epoch((*ends.ptr()).elems.add(at)) })),
+        _ => Err(KafkaError::OffsetFetch(RDKafkaErrorCode::LeaderNotAvailable)),
+    };
+    ends.elements().into_iter().enumerate().map(end).collect()
 }
 
 /// A token for OAUTHBEARER.

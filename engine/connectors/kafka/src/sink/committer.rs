@@ -239,10 +239,10 @@ impl Committer {
         self.session.note_wait(None);
         if !files.is_empty() {
             step(&self.address.id, "committed")?;
+            // Notes where these records are.
+            self.known.as_ref().map(|known| known.try_check_logs()).transpose()?;
             self.outbox.note_sent(version, &files)?;
             step(&self.address.id, "noted")?;
-            // Notes where these records end.
-            self.known.as_ref().map(|known| known.try_check()).transpose()?;
         }
         Ok(())
     }
@@ -492,13 +492,12 @@ impl Committer {
     }
 
     fn begin(&self, sender: &Sender, before: Option<Marker>, start: Marker) -> Result<Transaction> {
-        sender.call(Producer::begin_transaction)?;
+        let receipts = sender.begin()?;
         let (spans, doubted) = Default::default();
         // Workers that follow a single process may count their runs from a lower number.
         let run = self.run.map(|run| if self.has_peers() { run } else { 0 });
         let after = Marker { run: run.or(before.map(|before| before.run)).unwrap_or(0), ..start };
         let intent = Intent { before, after, first: start.records, partitions: sender.partitions, spans, doubted };
-        let receipts = Arc::new(Receipts::with_spans(sender.partitions));
         Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0, invalid_timestamps: 0 })
     }
 
@@ -548,7 +547,7 @@ impl Committer {
             self.store_intent(intent)?;
             step(&self.address.id, "sent")?;
         }
-        sender.call(|producer| producer.commit_transaction(REQUEST))?;
+        sender.commit(&open.receipts)?;
         self.session.too_large.add(&self.address.topic, open.too_large);
         self.session.invalid_timestamps.add(&self.address.topic, open.invalid_timestamps);
         if !intent.spans.is_empty() {

@@ -3,23 +3,27 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use rdkafka::Offset;
 use rdkafka::consumer::Consumer;
 
 use super::Session;
 use super::committer::Address;
-use super::witness::Witness;
+use super::deliveries::Delivered;
+use super::known_log::{KnownLog, Search};
+use super::witness::{Ends, Isolation, Witness};
 use crate::client::{Client, REQUEST, at_start, unknown_topic};
 use crate::connect::{KnownTarget, TargetIdentity};
 use crate::error::{Code, Result};
 use crate::{ffi, lock};
+
+/// By partition.
+type Logs = BTreeMap<i32, KnownLog>;
 
 pub struct KnownTopic {
     pub record: KnownTarget,
     session: Arc<Session>,
     address: Address,
     client: Arc<Client>,
-    /// Held from a lookup of the ends to their comparison.
+    /// Held during a check of the logs, as an older answer would look like a loss.
     asking: Mutex<()>,
 }
 
@@ -35,7 +39,7 @@ impl KnownTopic {
         let Some(record) = KnownTarget::load(run, &format!("topic '{topic}'"), &found, accepted)? else { return Ok(None) };
         let this = Self { record, session: session.clone(), address, client, asking: Mutex::default() };
         at_start(run, || this.compare(&found))?;
-        this.record.check_ends(at_start(run, || this.ends())?)?;
+        at_start(run, || this.check_logs())?;
         session.key_partitions.get_or_init(|| (topic, this.record.partitions()));
         Ok(Some(Arc::new(this)))
     }
@@ -43,28 +47,102 @@ impl KnownTopic {
     /// Asks the brokers. A partition without a leader is left for the next check.
     pub fn check(&self) -> Result<()> {
         self.compare(&identify(&self.client, &self.session, &self.address.topic)?)?;
-        self.try_check_ends().map(drop)
+        self.try_check_logs().map(drop)
     }
 
     /// Like [`Self::check`], but returns false if the brokers don't answer.
     pub fn try_check(&self) -> Result<bool> {
-        let Ok(found) = identify(&self.client, &self.session, &self.address.topic) else { return Ok(false) };
+        let Ok(found) = identify(&self.client, &self.session, &self.address.topic) else {
+            let _asking = lock(&self.asking);
+            let mut logs = self.record.contents();
+            self.add_deliveries(&mut logs);
+            return self.record.note_contents(&logs).map(|()| false);
+        };
         self.compare(&found)?;
-        self.try_check_ends()
+        self.try_check_logs()
     }
 
-    fn try_check_ends(&self) -> Result<bool> {
+    /// Looks only for lost records. Returns false if the brokers don't answer.
+    pub fn try_check_logs(&self) -> Result<bool> {
+        match self.check_logs() {
+            Err(error) if matches!(error.code, Code::SinkUnavailable | Code::BrokerRefuses) => Ok(false),
+            checked => checked.map(|()| true),
+        }
+    }
+
+    fn check_logs(&self) -> Result<()> {
         let _asking = lock(&self.asking);
-        let Ok(ends) = self.ends() else { return Ok(false) };
-        self.record.check_ends(ends).map(|()| true)
+        let mut logs = self.record.contents();
+        let checked = self.compare_logs(&mut logs);
+        // Also after a loss, so that the next start finds it too.
+        self.record.note_contents(&logs).and(checked)
     }
 
-    fn ends(&self) -> Result<BTreeMap<i32, i64>> {
+    fn add_deliveries(&self, logs: &mut Logs) {
+        self.session.deliveries.take().for_each(|(at, _, record)| logs.entry(at).or_default().add(record));
+    }
+
+    fn compare_logs(&self, logs: &mut Logs) -> Result<()> {
+        self.add_deliveries(logs);
         let topic = &self.address.topic;
-        let partitions = Vec::from_iter((0..self.record.partitions()).map(|partition| (topic.clone(), partition)));
         let failed = |error| self.client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
-        let ends = self.client.offsets(&partitions, Offset::End).map_err(failed)?;
-        Ok(ends.into_iter().map(|((_, partition), end)| (partition, end)).collect())
+        let ends = ffi::log_ends(&self.client, topic, self.record.partitions()).map_err(failed)?;
+        let (mut loss, mut elected) = (None, Vec::new());
+        for (at, &(end, epoch)) in (0..).zip(&ends) {
+            let Some(log) = logs.get(&at) else { continue };
+            if end < log.reached() {
+                loss.get_or_insert(format!("partition {at} ends at {end}, but had reached {}", log.reached()));
+            }
+            elected.extend((epoch != log.epoch).then_some(at));
+        }
+        if loss.is_none() && !elected.is_empty() {
+            // The old leader may have acknowledged more during the lookup.
+            self.add_deliveries(logs);
+            loss = self.search(logs, &elected)?;
+        }
+        if let Some(evidence) = loss {
+            // The same whichever partition shows the loss first.
+            let (end, epoch) = logs.values().fold((0, 0), |sum, log| (sum.0 + log.end, sum.1 + i64::from(log.epoch)));
+            self.record.report_loss(&format!("{epoch}:{end}"), &evidence)?;
+            logs.clear();
+        }
+        for (at, (end, epoch)) in (0..).zip(ends) {
+            let log = logs.entry(at).or_default();
+            let checked = log.records.iter().filter(|record| record.offset < end).map(|record| record.offset).max();
+            log.records.retain(|record| Some(record.offset) >= checked);
+            (log.end, log.epoch) = (end, epoch);
+        }
+        Ok(())
+    }
+
+    /// Reads these partitions again, and describes a record that is gone.
+    fn search(&self, logs: &Logs, partitions: &[i32]) -> Result<Option<String>> {
+        let written = Vec::from_iter(logs.iter().filter(|(at, log)| partitions.contains(at) && !log.records.is_empty()));
+        if written.is_empty() {
+            return Ok(None);
+        }
+        let (witness, isolation) = (Witness::new(&self.session, &self.address), Isolation::Uncommitted);
+        let lows = witness.starts(isolation, written.iter().map(|(at, _)| **at))?;
+        let search = |(at, log): (&i32, _)| (*at, Search::new(log, lows.get(at).copied().unwrap_or(0)));
+        let mut searches = BTreeMap::from_iter(written.into_iter().map(search));
+        let starts = Ends::from_iter(searches.iter().filter_map(|(at, search)| Some((*at, search.start()?))));
+        let read = witness.read(isolation, &starts, |at, next| {
+            let next = next.map(|found| (Delivered::new(found.offset(), found.key(), found.value()), found.leader_epoch()));
+            searches.get_mut(&at).is_none_or(|search| search.compare(next))
+        });
+        match read {
+            Err(error) if error.code == Code::BrokerRefuses => {
+                tracing::warn!(
+                    hint = "grant Read on the topic",
+                    "cannot look for records that a new leader lacks: {}",
+                    error.message
+                );
+            }
+            read => read?,
+        }
+        let lost = searches.iter().find_map(|(at, search)| Some((at, search.lost?)));
+        Ok(lost
+            .map(|(at, offset)| format!("partition {at} was truncated, and no longer has what was written at offset {offset}")))
     }
 
     fn compare(&self, found: &TargetIdentity) -> Result<()> {

@@ -1,9 +1,11 @@
 //! The sink: one [`Writer`] per core, and a [`Sender`], [`Transactions`] or a [`Committer`] per table and worker.
 
 mod committer;
+mod deliveries;
 mod fence;
 mod intent;
 mod key_schema;
+mod known_log;
 mod known_topic;
 mod latest;
 mod limits;
@@ -36,12 +38,13 @@ use crate::login::{Login, Properties};
 use crate::options::{self, FENCING, GUARANTEES, Kind, ON_UNKNOWN_COMMIT, REJECT_OR_SKIP};
 use crate::{internal, lock};
 use committer::{Address, Committer, OnUnknown};
+use deliveries::Deliveries;
 use fence::Fence;
 use key_schema::KeySchema;
 use known_topic::KnownTopic;
 use latest::Latest;
 use limits::Limits;
-use sender::{Purpose, Receipts, Sender};
+use sender::{Purpose, Sender};
 use stamps::Stamps;
 use transactions::Transactions;
 use witness::{Isolation, Witness};
@@ -141,6 +144,8 @@ pub struct Session {
     key_schema: KeySchema,
     /// A topic of updates, and how many of its partitions have keys.
     key_partitions: OnceLock<(String, i32)>,
+    /// To that topic, since it was last checked.
+    deliveries: Arc<Deliveries>,
     too_large: Skipped,
     invalid_timestamps: Skipped,
     /// Records accepted by writers but not yet by the broker.
@@ -223,6 +228,7 @@ impl KafkaSink {
             login,
             key_schema: KeySchema::load(run, &self.topic)?,
             key_partitions: OnceLock::new(),
+            deliveries: Arc::default(),
             too_large: Skipped::new("too_large", self.skips_too_large),
             invalid_timestamps: Skipped::new("invalid_timestamp", self.skips_invalid_timestamps),
             unsent: 0.into(),
@@ -495,7 +501,7 @@ impl Sink for KafkaSink {
             self.check_compaction(&session.run, init.core.0.into())?;
         }
         let target = match delivery {
-            Delivery::AtLeastOnce(sender) => Target::Broker { sender, receipts: Arc::new(Receipts::default()), counted: 0 },
+            Delivery::AtLeastOnce(sender) => Target::Broker { receipts: sender.receipts(), sender, counted: 0 },
             Delivery::Fenced(transactions) => Target::Queue(transactions, Default::default()),
             Delivery::ExactlyOnce { outbox, address, .. } => Target::Outbox(outbox.writer(), address),
         };

@@ -10,11 +10,12 @@ use rdkafka::message::{Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
 use super::Session;
+use super::deliveries::{Delivered, Deliveries};
 use super::intent::Spans;
 use super::limits::Limits;
 use super::output_record::OutputRecord;
 use super::polled_producer::PolledProducer;
-use crate::client::{ABORT_CHECK_INTERVAL, Context, RECORD_OVERHEAD_BYTES, RETRY, START_TIMEOUT, create, unknown_topic};
+use crate::client::{ABORT_CHECK_INTERVAL, Context, RECORD_OVERHEAD_BYTES, REQUEST, RETRY, START_TIMEOUT, create, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
 use crate::login::Login;
 use crate::{ffi, frame, internal};
@@ -59,13 +60,11 @@ pub struct Receipts {
     failure: OnceLock<KafkaError>,
     /// The lowest and highest offset, by partition.
     spans: Vec<(AtomicI64, AtomicI64)>,
+    /// `None` unless the sink looks for lost records.
+    deliveries: Option<Arc<Deliveries>>,
 }
 
 impl Receipts {
-    pub fn with_spans(partitions: i32) -> Self {
-        Self { spans: (0..partitions).map(|_| (i64::MAX.into(), i64::MIN.into())).collect(), ..Self::default() }
-    }
-
     /// The records' offsets after a flush; `None` if the broker didn't report them all.
     pub fn spans(&self) -> Option<Spans> {
         let all = self.spans.iter().map(|(first, last)| (first.load(Ordering::Relaxed), last.load(Ordering::Relaxed)));
@@ -82,6 +81,10 @@ impl ProducerContext for Context {
                 if let Some((first, last)) = receipts.spans.get(record.partition() as usize) {
                     first.fetch_min(record.offset(), Ordering::Relaxed);
                     last.fetch_max(record.offset(), Ordering::Relaxed);
+                }
+                if let Some(deliveries) = receipts.deliveries.as_ref().filter(|_| record.offset() >= 0) {
+                    let delivered = Delivered::new(record.offset(), record.key(), record.payload());
+                    deliveries.add(record.partition(), Instant::now(), delivered);
                 }
                 receipts.delivered.fetch_add(1, Ordering::Release);
             }
@@ -155,6 +158,26 @@ impl Sender {
 
     fn key_partitions(&self) -> Option<i32> {
         self.session.key_partitions.get().filter(|(topic, _)| *topic == self.topic).map(|(_, partitions)| *partitions)
+    }
+
+    /// For records outside of transactions.
+    pub fn receipts(&self) -> Arc<Receipts> {
+        Arc::new(Receipts { deliveries: self.key_partitions().map(|_| self.session.deliveries.clone()), ..Receipts::default() })
+    }
+
+    /// Begins a transaction.
+    pub fn begin(&self) -> Result<Arc<Receipts>> {
+        self.call(Producer::begin_transaction)?;
+        let spans = (0..self.partitions).map(|_| (i64::MAX.into(), i64::MIN.into())).collect();
+        Ok(Arc::new(Receipts { spans, deliveries: self.key_partitions().map(|_| Arc::default()), ..Receipts::default() }))
+    }
+
+    /// Commits the transaction of these receipts.
+    pub fn commit(&self, receipts: &Receipts) -> Result<()> {
+        self.call(|producer| producer.commit_transaction(REQUEST))?;
+        let deliveries = receipts.deliveries.iter().flat_map(|deliveries| deliveries.take());
+        deliveries.for_each(|(partition, time, record)| self.session.deliveries.add(partition, time, record));
+        Ok(())
     }
 
     pub fn context(&self) -> &Context {

@@ -18,7 +18,7 @@ use super::fence::Fence;
 use super::intent::Spans;
 use super::output_record::OutputRecord;
 use super::queue::{Chunk, Queue};
-use super::sender::{REPORT_AFTER, Receipts, Sender, queue_bytes, transaction_timeout};
+use super::sender::{REPORT_AFTER, Sender, queue_bytes, transaction_timeout};
 use super::stamps::Stamps;
 use super::witness::Ends;
 use crate::client::{REQUEST, RETRY, list};
@@ -169,8 +169,7 @@ impl Thread {
     }
 
     fn commit(&mut self, sender: &Sender, chunks: &[Chunk]) -> Result<Spans> {
-        let receipts = Arc::new(Receipts::with_spans(self.partitions));
-        sender.call(Producer::begin_transaction)?;
+        let receipts = sender.begin()?;
         chunks.iter().flat_map(Chunk::iter).try_for_each(|record| sender.send(OutputRecord::read(record)?, &receipts))?;
         sender.flush(&receipts)?;
         // The commit polls for 100 ms if a delivery report is still being handled.
@@ -179,7 +178,7 @@ impl Thread {
             stamps.store(sender)?;
         }
         step(&self.fence.address().id, "sent")?;
-        sender.call(|producer| producer.commit_transaction(REQUEST))?;
+        sender.commit(&receipts)?;
         // A broker may acknowledge a repeated batch without its offset.
         Ok(receipts.spans().unwrap_or_default())
     }

@@ -18,7 +18,7 @@ use super::marker::Marker;
 use super::sender::Sender;
 use crate::client::{Client, REQUEST, RETRY, START_TIMEOUT, list};
 use crate::error::{Code, Diagnostic, Result};
-use crate::ffi::{self, Queue};
+use crate::ffi::{self, Message, Queue};
 use crate::internal;
 
 /// An offset for each of some partitions.
@@ -123,7 +123,7 @@ impl Witness {
     /// Whether any partition has offsets.
     pub fn has_records(&self) -> Result<bool> {
         let (all, isolation) = (self.partitions()?, Isolation::Uncommitted);
-        Ok(self.offsets(isolation, Offset::Beginning, all.iter().copied())? != self.ends(isolation, all.into_iter())?)
+        Ok(self.starts(isolation, all.iter().copied())? != self.ends(isolation, all.into_iter())?)
     }
 
     /// Whether any record has this timestamp or a later one.
@@ -138,6 +138,10 @@ impl Witness {
             .fetch_metadata(Some(&self.address.topic), client.lookup_timeout())
             .map_err(|e| self.failed(client, &e))?;
         Ok(metadata.topics().iter().flat_map(MetadataTopic::partitions).map(MetadataPartition::id).collect())
+    }
+
+    pub fn starts(&self, isolation: Isolation, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
+        self.offsets(isolation, Offset::Beginning, partitions)
     }
 
     pub fn ends(&self, isolation: Isolation, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
@@ -167,7 +171,7 @@ impl Witness {
         let both = || open.iter().filter_map(|(at, from)| spans.get(at).map(|(first, last)| (*at, *from, *first, *last)));
         // A transaction whose first records were deleted is reported as open from the start of the log.
         let inside = both().filter(|(_, from, first, last)| first < from && from <= last).map(|(at, ..)| at);
-        let lows = self.offsets(Isolation::Committed, Offset::Beginning, inside)?;
+        let lows = self.starts(Isolation::Committed, inside)?;
         let blocker = |at, from, first| match lows.get(&at) {
             _ if from < first => Blocker::Older,
             low if from == first || low.is_some_and(|low| from <= *low) => Blocker::Own,
@@ -191,9 +195,25 @@ impl Witness {
 
     /// The first record that a reader gets from these offsets on; `i64::MAX`: none. Partitions that lack the offset are left out.
     fn first_offsets(&self, isolation: Isolation, starts: &Ends) -> Result<Ends> {
+        let mut firsts = Ends::new();
+        self.read(isolation, starts, |at, first| {
+            firsts.insert(at, first.map_or(i64::MAX, Message::offset));
+            true
+        })?;
+        Ok(firsts)
+    }
+
+    /// Passes each partition's records from these offsets on to `is_done`, and `None` at its end, until that returns true.
+    /// Partitions that lack the offset are left out.
+    pub fn read(
+        &self,
+        isolation: Isolation,
+        starts: &Ends,
+        mut is_done: impl FnMut(i32, Option<&Message<'_>>) -> bool,
+    ) -> Result<()> {
         use RDKafkaErrorCode as E;
         let (client, topic) = (self.connect(isolation)?, self.address.topic.as_str());
-        let (mut queue, mut left, mut firsts) = (Queue::new(&client), starts.clone(), Ends::new());
+        let (mut queue, mut left) = (Queue::new(&client), starts.clone());
         starts.keys().try_for_each(|at| queue.attach(topic, *at)).map_err(internal)?;
         let assigned = list(starts.iter().map(|(at, offset)| (topic, *at, Offset::Offset(*offset))));
         assigned.and_then(|all| client.consumer.incremental_assign(&all)).map_err(internal)?;
@@ -206,19 +226,20 @@ impl Witness {
             let Some(message) = queue.take(1, RETRY).pop() else { continue };
             let at = message.partition();
             let Some(start) = left.get(&at) else { continue };
-            let first = match message.error() {
-                None if message.offset() >= *start => Some(message.offset()),
-                Some(E::PartitionEOF) if message.offset() > *start => Some(i64::MAX),
-                Some(E::AutoOffsetReset | E::OffsetOutOfRange) => None,
+            let is_over = match message.error() {
+                None if message.offset() >= *start => is_done(at, Some(&message)),
+                Some(E::PartitionEOF) if message.offset() > *start => is_done(at, None),
+                Some(E::AutoOffsetReset | E::OffsetOutOfRange) => true,
                 None | Some(E::PartitionEOF) => continue,
                 // The client may skip records after an error, and they would seem aborted.
                 Some(error) => return Err(self.failed(&client, &KafkaError::MessageConsumption(error))),
             };
-            firsts.extend(first.map(|first| (at, first)));
-            left.remove(&at);
             last_received = Instant::now();
-            list([(topic, at, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(internal)?;
+            if is_over {
+                left.remove(&at);
+                list([(topic, at, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(internal)?;
+            }
         }
-        Ok(firsts)
+        Ok(())
     }
 }
