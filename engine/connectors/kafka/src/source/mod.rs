@@ -29,13 +29,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use arrow::datatypes::SchemaRef;
+use serde::{Deserialize, Serialize};
 use tiderace_base::ids::SplitId;
 
 use crate::connect::composite::{Continuation, SwitchPoint};
 use crate::connect::{
     ConnectorStatus, CoreInit, JobRun, Options, Position, Ring, RunCheckpoints, Source, SourceReader, SourceRef, TableSpec,
 };
-use crate::error::{Diagnostic, Result};
+use crate::error::{Code, Diagnostic, Result};
 use crate::layout::Layout;
 use crate::login::Properties;
 use crate::options::{self, Kind};
@@ -49,6 +50,13 @@ use standby::Standby;
 
 /// The shared state of a table's latest run.
 type LatestRun = Arc<Mutex<Option<Arc<SharedState>>>>;
+
+/// From one worker to another.
+#[derive(Serialize, Deserialize)]
+enum Message {
+    Handover(handover::PeerMessage),
+    Keys(Vec<key_order::Sampled>),
+}
 
 pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
     options::check(table.options, kind, "sink.")?;
@@ -187,11 +195,18 @@ impl Source for KafkaSource {
     }
 
     fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
-        self.shared().map(|shared| shared.surveys.take_peer_messages()).unwrap_or_default()
+        let Ok(shared) = self.shared() else { return Vec::new() };
+        let keys = Some(shared.key_order.take_unsent()).filter(|keys| !keys.is_empty()).map(|keys| (0, Message::Keys(keys)));
+        let handovers = shared.surveys.take_peer_messages().into_iter().map(|(worker, one)| (worker, Message::Handover(one)));
+        handovers.chain(keys).map(|(worker, message)| (worker, serde_json::json!(message).to_string().into_bytes())).collect()
     }
 
     fn receive_peer_message(&self, _from: usize, message: &[u8]) -> Result<()> {
-        self.shared()?.surveys.receive_peer_message(message)
+        let unreadable = |error| Diagnostic::new(Code::BadFrame, format!("cannot parse a message of a Kafka source: {error}"));
+        match serde_json::from_slice(message).map_err(unreadable)? {
+            Message::Handover(message) => self.shared().map(|shared| shared.surveys.receive_peer_message(&message)),
+            Message::Keys(keys) => self.shared()?.key_order.add(&keys),
+        }
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {

@@ -71,7 +71,7 @@ pub struct Reader {
     held: Vec<SplitId>,
     open_splits: usize,
     has_no_partition: bool,
-    /// Whether this worker reads more than one partition.
+    /// Whether the job may read more than one partition.
     has_other_partitions: bool,
     /// `None` if records needn't wait for surveys.
     gate: Option<Gate>,
@@ -161,7 +161,7 @@ impl Reader {
         if self.feed.is_none() {
             self.feed = Some((feed::open(&self.shared, &client, &self.wakeup, self.wanted)?, client));
         }
-        self.has_other_partitions = assignment.splits.len() > 1;
+        self.has_other_partitions = assignment.splits.len() > 1 || self.shared.run.workers() > 1;
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
             let number = split.start.number();
@@ -376,7 +376,7 @@ impl Reader {
             .collect();
         let numbers: Vec<u64> = runs.iter().map(|run| run.position.number()).collect();
         if self.has_other_partitions {
-            self.shared.key_order.check(&runs)?;
+            self.shared.key_order.check(&runs, self.epoch)?;
         }
         let progress = self.maker.make(&runs, out)?;
         self.shared.tombstones.fetch_add(progress.tombstones, Relaxed);
@@ -484,7 +484,8 @@ impl SourceReader for Reader {
         self.settle(out)?;
         self.promise(promises);
         self.request_survey();
-        if self.shared.scan.end.is_some() && self.unpromised.is_empty() && self.partitions.values().all(Partition::is_over) {
+        let is_over = self.shared.scan.end.is_some() && self.partitions.values().all(Partition::is_over);
+        if is_over && self.unpromised.is_empty() && !self.shared.key_order.has_unsent() {
             if self.gate.is_some() {
                 self.promise(Promises { finished: [self.core].into(), ..Promises::default() });
             }

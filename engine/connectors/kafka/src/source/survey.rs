@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use super::handover::{Ends, Handover, Promises, Survey};
+use super::handover::{Ends, Handover, PeerMessage, Promises, Survey};
 use super::wakeup::Wakeup;
-use crate::error::{Code, Diagnostic, Result};
+use crate::error::Result;
 use crate::lock;
 
 /// A wait for a reader's promise is reported after this time.
@@ -110,16 +110,12 @@ impl Surveys {
         self.change(|state| state.handover.promise(promises));
     }
 
-    pub fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
-        let messages = lock(&self.state).handover.take_messages();
-        messages.into_iter().map(|(worker, message)| (worker, serde_json::json!(message).to_string().into_bytes())).collect()
+    pub fn take_peer_messages(&self) -> Vec<(usize, PeerMessage)> {
+        lock(&self.state).handover.take_messages()
     }
 
-    pub fn receive_peer_message(&self, bytes: &[u8]) -> Result<()> {
-        let message = serde_json::from_slice(bytes)
-            .map_err(|error| Diagnostic::new(Code::BadFrame, format!("cannot parse a message of a Kafka source: {error}")))?;
-        self.change(|state| state.handover.receive(&message));
-        Ok(())
+    pub fn receive_peer_message(&self, message: &PeerMessage) {
+        self.change(|state| state.handover.receive(message));
     }
 
     pub fn waits_for(&self) -> Option<String> {

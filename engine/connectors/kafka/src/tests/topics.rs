@@ -1,7 +1,7 @@
 //! A job's topics are edited, copied, deleted, enlarged and unknown for a while.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use rdkafka::admin::{AdminOptions, NewPartitions};
 use rdkafka::producer::{BaseRecord, Producer};
@@ -9,6 +9,7 @@ use rdkafka::producer::{BaseRecord, Producer};
 use super::broker::{Broker, SHARED, done};
 use super::exactly_once::{EARLIEST, ONCE};
 use super::fencing::{await_coordinators, row};
+use super::group::Group;
 use super::proxy::Proxy;
 use super::reading::TOTALS;
 use super::*;
@@ -169,6 +170,28 @@ fn upserts_of_one_key_in_two_partitions_stop_the_job_if_the_older_comes_last() {
 }
 
 #[test]
+fn upserts_of_one_key_are_compared_between_workers() {
+    let (broker, topic) = (&*SHARED, "moved-between-workers");
+    broker.topic(topic, 2);
+    let write = |partition, time_ms: i64| {
+        let (producer, value) = (broker.producer(), format!("{{\"k\":1,\"n\":{time_ms}}}"));
+        producer.send(BaseRecord::to(topic).partition(partition).timestamp(time_ms).key("{\"k\":1}").payload(&value)).unwrap();
+        producer.flush(TEST_TIMEOUT).unwrap();
+    };
+    let sql = broker.table("t (k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)", topic, &[]) + TOTALS;
+    let run = Group::new(2, connectors(), None).start(&sql);
+    for (count, (partition, time_ms)) in (1..).zip([(0, 1000), (1, 3000)]) {
+        write(partition, time_ms);
+        run.until(|| run.rows_read("t") == count);
+        let epoch = run.jobs[0].progress().epoch.0;
+        run.until(|| run.jobs.iter().all(|job| job.progress().epoch.0 > epoch + 10));
+    }
+    write(0, 2000);
+    let error = run.failure().unwrap();
+    assert!(error.message.contains("partition 0 may replace a newer one in partition 1"), "{error}");
+}
+
+#[test]
 fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
     let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
     ["daily-1", "daily-2"].iter().for_each(|topic| broker.topic(topic, 1));
@@ -278,6 +301,40 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
     }
 }
 
+#[test]
+fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_new_leader_alone_does_not() {
+    let broker = &Broker::with_coordinators();
+    let cases = Vec::from_iter(DELIVERIES.into_iter().flat_map(|delivery| [(delivery, false), (delivery, true)]));
+    let jobs = Vec::from_iter(cases.into_iter().map(|((name, option), is_lost)| {
+        let (output, directory) = (format!("over-{name}-{is_lost}"), tempfile::tempdir().unwrap());
+        [&format!("{output}-in"), &output].into_iter().for_each(|topic| broker.topic(topic, 1));
+        // At least once, the topic is then not checked between the write and the truncation.
+        let interval = if name == "once" { Duration::from_millis(100) } else { TEST_TIMEOUT };
+        let pipeline =
+            kept(&counting(broker, &output, &[option]), directory.path()).checkpoint_interval(interval).start().unwrap();
+        broker.send_numbers(&format!("{output}-in"), 1, 0..3);
+        (output, directory, option, is_lost, pipeline)
+    }));
+    jobs.iter().for_each(|(output, ..)| until(|| broker.latest(output, 1).len() == 3));
+    broker.script("kill");
+    jobs.iter().filter(|job| job.3).for_each(|(output, ..)| std::fs::write(broker.first_segment(output), "").unwrap());
+    broker.script("start");
+    await_coordinators(broker);
+    for (output, directory, option, is_lost, pipeline) in jobs {
+        broker.send(&output, (0..20).map(|_| (0, "{\"k\":9}", "NULL")));
+        drop((pipeline.stop(), pipeline));
+        let job = |more: &[&str]| kept(&counting(broker, &output, &[&[option], more].concat()), directory.path());
+        let consent = is_lost.then(|| {
+            let error = run(job(&[])).unwrap_err();
+            assert!(error.code == Code::CommitMismatch && error.message.contains("was truncated"), "{output}: {error}");
+            error.hint.unwrap().rsplit_once("set ").unwrap().1.to_owned()
+        });
+        let pipeline = job(consent.as_deref().as_slice()).start().unwrap();
+        broker.send_numbers(&format!("{output}-in"), 1, 0..1);
+        until(|| !pipeline.is_finished() && broker.latest(&output, 1).contains(&row(0, 2)));
+    }
+}
+
 /// A job that counts numbers, and reaches the broker through a proxy that can hide its topics.
 struct World<'b> {
     broker: &'b Broker,
@@ -288,23 +345,28 @@ struct World<'b> {
     sink: String,
     directory: tempfile::TempDir,
     proxy: Proxy,
-    is_hidden: Arc<AtomicBool>,
+    /// For each topic, how many more answers call it unknown.
+    to_hide: Arc<[AtomicUsize; 2]>,
 }
 
 impl<'b> World<'b> {
     fn new(broker: &'b Broker, name: &str, option: &'static str) -> Self {
-        let (topics, is_hidden) = ([format!("world-{name}-in"), format!("world-{name}")], Arc::<AtomicBool>::default());
+        let (topics, to_hide) = ([format!("world-{name}-in"), format!("world-{name}")], Arc::<[AtomicUsize; 2]>::default());
         topics.iter().for_each(|topic| broker.topic(topic, 1));
         // In metadata, an error code precedes a topic's name.
         let known = topics.clone().map(|topic| [&[0, 0, topic.len() as u8 + 1], topic.as_bytes()].concat());
-        let hides = is_hidden.clone();
+        let counts = to_hide.clone();
         let proxy = Proxy::changing(broker.port, move |response| {
-            if hides.load(Ordering::Relaxed) && find(response, b"127.0.0.1").is_some() {
-                known.iter().for_each(|known| find(response, known).into_iter().for_each(|at| response[at + 1] = UNKNOWN_TOPIC));
+            for (known, count) in known.iter().zip(&*counts) {
+                if let Some(at) = find(response, b"127.0.0.1").and(find(response, known))
+                    && count.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1)).is_ok()
+                {
+                    response[at + 1] = UNKNOWN_TOPIC;
+                }
             }
         });
         let (sink, directory) = ("o".to_owned(), tempfile::tempdir().unwrap());
-        Self { broker, option, topics, partitions: [1, 1], sink, directory, proxy, is_hidden }
+        Self { broker, option, topics, partitions: [1, 1], sink, directory, proxy, to_hide }
     }
 
     fn job(&self, more: &[&str]) -> PipelineBuilder {
@@ -315,16 +377,10 @@ impl<'b> World<'b> {
     }
 
     /// One run, after which the output has `count` for each key. The events are more partitions of either topic, a crash, a new
-    /// name for the sink, and a second in which the broker doesn't know the topics.
+    /// name for the sink, and some answers in which the broker doesn't know the topics.
     fn round(&mut self, count: i64, event: usize, cores: usize) {
-        self.is_hidden.store(event == 4, Ordering::Relaxed);
-        let pipeline = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                std::thread::sleep(Duration::from_secs((event == 4).into()));
-                self.is_hidden.store(false, Ordering::Relaxed);
-            });
-            self.job(&[]).cores(cores).start().unwrap()
-        });
+        self.to_hide.iter().for_each(|count| count.store(if event == 4 { 3 } else { 0 }, Relaxed));
+        let pipeline = self.job(&[]).cores(cores).start().unwrap();
         if let Some(partitions) = self.partitions.get_mut(event) {
             *partitions += 1;
             let more = NewPartitions::new(&self.topics[event], *partitions);
@@ -335,6 +391,7 @@ impl<'b> World<'b> {
             assert!(!pipeline.is_finished(), "{}, round {count}: {:?}", self.topics[1], pipeline.wait().err());
             self.broker.latest(&self.topics[1], 1) == sorted((0..8).map(|k| row(k, count)))
         });
+        assert!(self.to_hide.iter().all(|count| count.load(Relaxed) == 0), "{} was not hidden", self.topics[1]);
         if event == 2 {
             pipeline.abort();
             drop(pipeline.wait());
@@ -357,7 +414,7 @@ fn random_events_around_topics_give_the_right_rows_or_an_error() {
         ((seed >> 33) % limit) as usize
     };
     for (turn, (name, option)) in DELIVERIES.into_iter().enumerate() {
-        let losses = (0..4).cycle().skip(2 * turn).take(tiderace_testing::rounds(2, 4));
+        let losses = (0..4).cycle().skip(turn).take(tiderace_testing::rounds(2, 4));
         for (lost, has_gone_back) in losses.map(|loss| (loss % 2, loss == 1 || loss == 2)) {
             let mut world = World::new(broker, &format!("{name}-{lost}-{has_gone_back}"), option);
             let last = tiderace_testing::rounds(3, 8);
