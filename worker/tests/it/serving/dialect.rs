@@ -59,6 +59,11 @@ fn values_and_names_are_those_of_postgresql() {
         ("regexp_instr('abab', 'b', 1, 2)", "4", "regexp_instr"),
         ("'2026-01-01 00:00:59.6'::timestamp(0)", "2026-01-01 00:01:00", "timestamp"),
         ("(seen + INTERVAL '0.126 seconds')::timestamptz(2)", "2026-06-01 12:00:00.13+02", "timestamptz"),
+        ("'1999-01-01 00:00:00.5'::timestamp(0)", "1999-01-01 00:00:00", "timestamp"),
+        ("'1960-01-01 00:00:00.151'::timestamp(1)", "1960-01-01 00:00:00.2", "timestamp"),
+        ("'2000-01-01 00:30:00.5+01'::timestamptz(0)", "2000-01-01 00:30:00+01", "timestamptz"),
+        ("'10:00:59.5'::time(0)", "10:01:00", "time"),
+        ("(seen + INTERVAL '0.126 seconds')::time(2)", "12:00:00.13", "time"),
         ("array_length(tags, 1)", "2", "array_length"),
         ("array_length(tags[3:4], 1) IS NULL", "t", "?column?"),
     ] {
@@ -68,6 +73,7 @@ fn values_and_names_are_those_of_postgresql() {
         assert!(judged.trim_end().ends_with(&format!("{name}\n{value}")), "PostgreSQL gives {judged} for {sql}");
     }
     assert_eq!(first_column(&job, "SELECT row_number() OVER () AS place FROM accounts"), ("place".to_owned(), 20));
+    assert!(format!("{:?}", job.query("SELECT '23:59:59.6'::time(0)").unwrap_err()).contains("24:00:00"));
     assert_eq!(first_column(&job, "SELECT doc::text FROM accounts").1, 25);
     assert_eq!(first_column(&job, "SELECT * FROM (SELECT count(*) FROM accounts) c").0, "count");
     assert!(job.query("SELECT 'a' || chr(0)").is_err());
