@@ -1,6 +1,5 @@
 //! Regular expression functions.
 
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -70,7 +69,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: INTERNAL,
         signature: "regexp_match_count(text, expression [, start [, flags]])",
-        doc: "regexp_count with look-around and backreferences, which DataFusion's lacks.",
+        doc: "regexp_count that can be interrupted, with look-around, backreferences, and a start that `^` doesn't match.",
         volatility: Volatility::Immutable,
         types: |types| takes(types, &[TEXT, TEXT, INTEGER, TEXT], 2, INTEGER),
         eval: count_matches,
@@ -90,7 +89,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: INTERNAL,
         signature: "regexp_match_position(text, expression [, start [, occurrence [, flags [, group]]]])",
-        doc: "regexp_instr with look-around and backreferences.",
+        doc: "regexp_instr, with the same differences as regexp_match_count.",
         volatility: Volatility::Immutable,
         types: |types| takes(types, &[TEXT, TEXT, INTEGER, INTEGER, TEXT, INTEGER], 4, INTEGER),
         eval: match_position,
@@ -133,9 +132,10 @@ fn pieces(new: &str) -> Vec<Piece> {
     out
 }
 
-/// Prefixes the pattern with PostgreSQL's flags. Also returns whether matching is global.
-fn with_flags(pattern: &str, flags: &str) -> Result<(String, bool)> {
-    let (mut all, mut inline, mut dot_is_all) = (false, String::new(), true);
+/// Sets `inline` to the pattern with PostgreSQL's flags. Returns whether matching is global.
+fn with_flags(pattern: &str, flags: &str, inline: &mut String) -> Result<bool> {
+    let (mut all, mut dot_is_all) = (false, true);
+    inline.replace_range(.., "(?");
     for flag in flags.chars() {
         match flag {
             'g' => all = true,
@@ -157,7 +157,8 @@ fn with_flags(pattern: &str, flags: &str) -> Result<(String, bool)> {
     if dot_is_all {
         inline.push('s');
     }
-    Ok((format!("(?{inline}){pattern}"), all))
+    inline.extend([")", pattern]);
+    Ok(all)
 }
 
 fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
@@ -174,8 +175,8 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
             continue;
         };
         if current.as_ref().is_none_or(|(known, ..)| *known != [pattern, new, flags]) {
-            let (whole, all) = with_flags(pattern, flags)?;
-            current = Some(([pattern, new, flags], Matcher::new(&whole)?, pieces(new), all));
+            let all = with_flags(pattern, flags, &mut buffer)?;
+            current = Some(([pattern, new, flags], Matcher::new(&buffer)?, pieces(new), all));
         }
         let Some((_, matcher, pieces, all)) = &mut current else { continue };
         buffer.clear();
@@ -261,10 +262,14 @@ fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// The pattern of a row, with the flags of its argument `at`.
-fn flagged(row: Row<'_>, at: usize) -> Cow<'_, str> {
+fn flagged<'a>(row: Row<'a>, at: usize, buffer: &'a mut String) -> &'a str {
     match row.text_or(at, "") {
-        "" => row.text(1).into(),
-        flags => format!("(?{flags}){}", row.text(1)).into(),
+        "" => row.text(1),
+        flags => {
+            buffer.clear();
+            buffer.extend(["(?", flags, ")", row.text(1)]);
+            buffer
+        }
     }
 }
 
@@ -286,9 +291,9 @@ fn start_of(row: Row<'_>) -> Result<usize> {
 }
 
 fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut previous = None;
+    let (mut previous, mut pattern) = (None, String::new());
     call.map_to_integer(&mut |row| {
-        let (matcher, mut from, mut count) = (Matcher::reuse(&mut previous, &flagged(row, 3))?, start_of(row)?, 0);
+        let (matcher, mut from, mut count) = (Matcher::reuse(&mut previous, flagged(row, 3, &mut pattern))?, start_of(row)?, 0);
         while matcher.next(row.text(0), &mut from)?.is_some() {
             count += 1;
         }
@@ -297,10 +302,10 @@ fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut previous = None;
+    let (mut previous, mut pattern) = (None, String::new());
     call.map_to_texts(&mut |row, push| {
-        let (text, (pattern, _)) = (row.text(0), with_flags(row.text(1), row.text_or(2, ""))?);
-        let matcher = Matcher::reuse(&mut previous, &pattern)?;
+        with_flags(row.text(1), row.text_or(2, ""), &mut pattern)?;
+        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, &pattern)?);
         if matcher.next(text, &mut 0)?.is_none() {
             return Ok(false);
         }
@@ -310,9 +315,9 @@ fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut previous = None;
+    let (mut previous, mut pattern) = (None, String::new());
     call.map_to_integer(&mut |row| {
-        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, &flagged(row, 4))?);
+        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, flagged(row, 4, &mut pattern))?);
         let position = |found: Option<Range<usize>>| found.map_or(0, |found| text[..found.start].chars().count() as i64 + 1);
         if call.arity() == 2 {
             return Ok(Some(position(matcher.find(text, 0)?)));

@@ -110,13 +110,9 @@ impl Meter {
                 Some(binary) => is_regex(*binary.op()).then_some(PatternSyntax::Regex),
                 None => step.downcast_ref::<LikeExpr>().map(|_| PatternSyntax::Like),
             };
-            if let (Some(syntax), &[text, pattern]) = (syntax, step.children().as_slice()) {
-                let text = Metered { searched_for: Some((syntax, pattern.clone())), ..Metered::new(text.clone(), self) };
-                return step.clone().with_new_children(vec![Arc::new(text), pattern.clone()]).map(Transformed::yes);
-            }
             let kind = step.data_type(schema)?;
-            Ok(if kind.is_string() || kind.is_binary() || kind.is_nested() {
-                Transformed::yes(Arc::new(Metered::new(step, self)) as _)
+            Ok(if kind.is_string() || kind.is_binary() || kind.is_nested() || syntax.is_some() {
+                Transformed::yes(Arc::new(Metered::new(step, syntax, self)) as _)
             } else {
                 Transformed::no(step)
             })
@@ -188,14 +184,30 @@ struct Metered {
     meter: Arc<Meter>,
     /// The value of a call that reads no column, such as a long array. It would otherwise be built for every slice.
     constant: Option<OnceLock<ScalarValue>>,
-    /// The pattern that its values are matched with. Such a step only checks that search, as `step` is metered by itself.
-    searched_for: Option<(PatternSyntax, Arc<dyn PhysicalExpr>)>,
+    /// Set if the step is `LIKE` or `~`.
+    search: Option<PatternSyntax>,
 }
 
 impl Metered {
-    fn new(step: Arc<dyn PhysicalExpr>, meter: &Arc<Meter>) -> Self {
+    fn new(step: Arc<dyn PhysicalExpr>, search: Option<PatternSyntax>, meter: &Arc<Meter>) -> Self {
         let constant = (!step.children().is_empty() && collect_columns(&step).is_empty()).then(OnceLock::new);
-        Self { step, meter: meter.clone(), constant, searched_for: None }
+        Self { step, meter: meter.clone(), constant, search }
+    }
+
+    /// Evaluates `LIKE` or `~`, unless that may take too long.
+    fn search(&self, syntax: PatternSyntax, batch: &RecordBatch) -> Result<ColumnarValue> {
+        let [texts, patterns] = take_function_args("search", self.step.children())?;
+        let (values, mut columns) = ([texts.evaluate(batch)?, patterns.evaluate(batch)?], Vec::new());
+        syntax.check_search(&values[0], &values[1])?;
+        let operands = values.map(|value| match value {
+            ColumnarValue::Scalar(constant) => physical::lit(constant),
+            ColumnarValue::Array(array) => {
+                columns.push(("", array));
+                Arc::new(physical::Column::new("", columns.len() - 1))
+            }
+        });
+        let batch = if columns.is_empty() { batch.clone() } else { RecordBatch::try_from_iter(columns)? };
+        self.step.clone().with_new_children(operands.into())?.evaluate(&batch)
     }
 
     fn value(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
@@ -216,9 +228,8 @@ impl PhysicalExpr for Metered {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        if let Some((syntax, pattern)) = &self.searched_for {
-            let texts = self.step.evaluate(batch)?;
-            return syntax.check_search(&texts, &pattern.evaluate(batch)?).map(|()| texts);
+        if let Some(syntax) = self.search {
+            return self.search(syntax, batch);
         }
         let (value, Meter { budget, intermediate, .. }) = (self.value(batch)?, &*self.meter);
         budget.check()?;
@@ -235,7 +246,7 @@ impl PhysicalExpr for Metered {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         let [step] = take_function_args("metered", children)?;
-        Ok(Arc::new(Self { searched_for: self.searched_for.clone(), ..Self::new(step, &self.meter) }))
+        Ok(Arc::new(Self::new(step, self.search, &self.meter)))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
