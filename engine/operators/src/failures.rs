@@ -82,7 +82,7 @@ impl Withheld {
 
     pub(crate) fn restored(saved: &[u64]) -> Self {
         let [count, code, is_shared] = *saved else { return Self::default() };
-        let code = Code::ALL.iter().copied().find(|known| *known as u64 == code);
+        let code = Code::from_number(code as u16);
         Self { count: count.cast_signed(), code, is_shared: is_shared != 0, examples: BTreeMap::new() }
     }
 

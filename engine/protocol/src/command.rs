@@ -78,6 +78,7 @@ crate::replicated! {
     }
 
     /// Rows of a node for which an expression fails. A worker may have seen only their retractions.
+    #[non_exhaustive]
     pub struct WithheldRows {
         /// The node's name.
         pub node: String,
@@ -137,6 +138,14 @@ crate::replicated! {
         Restarted,
         /// Its seat has moved to this worker.
         Moved(u16),
+    }
+}
+
+impl WithheldRows {
+    /// With these fields.
+    #[must_use]
+    pub fn new(node: &str, count: i64, code: u16) -> Self {
+        Self { node: node.to_owned(), count, code }
     }
 }
 

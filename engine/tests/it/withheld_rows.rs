@@ -59,8 +59,9 @@ fn finish(query: &str, cores: &[usize], left: usize) -> Result<(), Code> {
 
 #[test]
 fn only_a_row_that_still_fails_at_the_end_ends_the_job_also_after_restarts_and_rescales() {
-    for query in QUERIES {
-        for cores in [&[2][..], &[2, 2], &[1, 3, 3], &[3, 2, 1]] {
+    for (turn, query) in QUERIES.into_iter().enumerate() {
+        let runs = [&[2][..], &[1, 3, 3], &[2, 2], &[3, 2, 1]];
+        for cores in runs.into_iter().cycle().skip(turn).take(tiderace_testing::rounds(2, 4)) {
             assert_eq!(finish(query, cores, 0), Ok(()), "{query} on {cores:?}");
             assert_eq!(finish(query, cores, 1), Err(Code::DivisionByZero), "{query} on {cores:?}");
         }
@@ -78,5 +79,60 @@ fn an_edit_that_needs_a_withheld_row_is_refused_unless_it_guards_the_expression(
     assert!(refusal.contains("division by zero in a stored row"), "{refusal}");
     let job = start(folder.path(), &QUERIES[0].replace("/ price", "/ nullif(price, 0)"), 1).unwrap();
     assert_eq!(sell(&job, 0, 0), [json!({"n": null})]);
+    job.finish().unwrap();
+}
+
+#[test]
+fn a_withheld_row_is_counted_once_after_an_edit_that_converts_state() {
+    let join = QUERIES[2];
+    let edits = [
+        (join, SALES.to_owned(), join.replace("SELECT", "SELECT /*+ STATE_TTL('a' = '1d', 'b' = '1d') */")),
+        (join, SALES.replace("price INT", "price INT, note STRING"), join.to_owned()),
+        (
+            QUERIES[0],
+            SALES.replace("shop, sum(profit) AS profit, sum(price) AS price", "shop, sum(price) AS price, sum(profit) AS profit"),
+            QUERIES[0].to_owned(),
+        ),
+    ];
+    for ((before, tables, after), is_left) in edits.iter().flat_map(|edit| [(edit, false), (edit, true)]) {
+        let folder = tempfile::tempdir().unwrap();
+        let job = start(folder.path(), before, 1).unwrap();
+        sell(&job, -5, 0);
+        job.stop().unwrap();
+        drop(job);
+        let job = Pipeline::builder(&format!("{tables} {after}")).checkpoints(folder.path()).cores(1).start().unwrap();
+        if !is_left {
+            assert_eq!(sell(&job, 30, 100), [json!({"n": 25})], "{after}");
+        }
+        assert_eq!(job.finish().err().map(|error| error.code), is_left.then_some(Code::DivisionByZero), "{tables} {after}");
+    }
+}
+
+#[test]
+fn a_withheld_row_that_is_retracted_when_it_expires_does_not_end_the_job() {
+    for query in &QUERIES[..3] {
+        let settings = "SET 'table.exec.state.ttl' = '500 ms'; SET 'table.exec.state.ttl.retract' = 'true';";
+        let job = Pipeline::builder(&format!("{settings} {SALES} {query}")).cores(1).start().unwrap();
+        let rows = [("north", 0), ("south", 100)].map(|(shop, price)| json!({"shop": shop, "profit": 30, "price": price}));
+        job.input("sales").unwrap().push_rows(&rows).unwrap();
+        // Both groups expire at once.
+        while job.query("SELECT n FROM margins").unwrap().num_rows() > 0 {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        job.finish().unwrap();
+    }
+}
+
+#[test]
+fn a_withheld_row_that_a_rebuilt_input_no_longer_has_does_not_end_the_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let query = |least: i64| {
+        format!("SELECT CAST(100 * max(profit) / max(price) AS INT) AS n FROM sums WHERE profit >= {least} GROUP BY shop")
+    };
+    let job = start(folder.path(), &query(-10), 1).unwrap();
+    sell(&job, -5, 0);
+    job.stop().unwrap();
+    drop(job);
+    let job = start(folder.path(), &query(0), 1).unwrap();
     job.finish().unwrap();
 }

@@ -121,7 +121,7 @@ impl From<Failure> for Diagnostic {
 }
 
 fn code_of(number: u16) -> Code {
-    Code::ALL.iter().copied().find(|code| *code as u16 == number).unwrap_or(Code::Internal)
+    Code::from_number(number).unwrap_or(Code::Internal)
 }
 
 /// One worker's progress in one run.

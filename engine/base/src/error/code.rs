@@ -28,6 +28,12 @@ macro_rules! codes {
             /// Every code, in ascending order.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
+            /// The code with this number.
+            #[must_use]
+            pub fn from_number(number: u16) -> Option<Self> {
+                match number { $($number => Some(Self::$name),)* _ => None }
+            }
+
             /// Who has to act.
             #[must_use]
             pub fn class(self) -> Class {

@@ -133,3 +133,18 @@ impl std::error::Error for Diagnostics {}
 
 /// The result of most functions of the engine.
 pub type Result<T, E = Diagnostic> = std::result::Result<T, E>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_stays_one_with_another_hint_and_says_so_once() {
+        let error = Diagnostic::new(Code::SinkUnavailable, "no answer");
+        assert!(!error.clone().hint("wait").is_outage());
+        let outage = error.of_outage().hint("check the address");
+        assert!(outage.is_outage());
+        let hint = format!("check the address; {OUTAGE_HINT}");
+        assert_eq!(outage.hint(&hint).hint, Some(hint));
+    }
+}

@@ -78,7 +78,7 @@ impl Seat {
                     .hint("give all workers the same files, and don't change them while the job starts"))
             }
             Outcome::RowsFailed(rows) => {
-                let code = Code::ALL.iter().copied().find(|code| *code as u16 == rows.code);
+                let code = Code::from_number(rows.code);
                 Err(ended_by(&in_final_result(code.unwrap_or(Code::RowExpression), &rows.node)))
             }
         })

@@ -61,7 +61,7 @@ impl Core {
             if let Stage::Operator(operator) = &node.stage
                 && let Some((count, code)) = operator.withheld_rows()
             {
-                checkpoints.note_withheld(WithheldRows { node: node.name.clone(), count, code: code as u16 });
+                checkpoints.note_withheld(WithheldRows::new(&node.name, count, code as u16));
             }
         }
         let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
