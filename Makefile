@@ -99,7 +99,7 @@ check-arm64:
 
 test-package:
 	cargo build --workspace --bins --locked
-	packages/try $(CARGO_TARGET_DIR)/debug
+	packages/try "$(CARGO_TARGET_DIR)/debug"
 
 lint-workflows:
 	@export PATH=$$PATH:/usr/local/go/bin; if command -v actionlint >/dev/null; then actionlint; \
@@ -108,11 +108,11 @@ lint-workflows:
 
 test-release:
 	cargo build --workspace --bins --locked
-	release/test files $(CARGO_TARGET_DIR)/debug
+	release/test files "$(CARGO_TARGET_DIR)/debug"
 
 test-deploy:
 	cargo build --workspace --bins --locked
-	release/test cluster $(CARGO_TARGET_DIR)/debug
+	release/test cluster "$(CARGO_TARGET_DIR)/debug"
 
 compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (make test runs all but the slow ones)
 	cargo build --workspace --bin tiderace --locked
@@ -131,7 +131,7 @@ demo-k8s: ## Start a local Kubernetes with the operator, Kafka and three example
 	@examples/kubernetes/demo check
 	@.ci/setup
 	cargo build --profile $(DEMO_PROFILE) --workspace --bins --locked
-	@examples/kubernetes/demo up $(CARGO_TARGET_DIR)/$(DEMO_PROFILE:dev=debug)
+	@examples/kubernetes/demo up "$(CARGO_TARGET_DIR)/$(DEMO_PROFILE:dev=debug)"
 
 demo-k8s-down: ## Remove the demo cluster, keeping the build cache
 	@examples/kubernetes/demo down
@@ -145,7 +145,7 @@ soak: services ## Stress storage, Kafka and simulated jobs with crashes and othe
 	.ci/soak $(or $(MINUTES),30) $(or $(SEED),1)
 
 miri: ## Run storage's in-memory tests under Miri; needs nightly Rust (rustup +nightly component add miri)
-	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/miri \
+	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)/miri" \
 	cargo +nightly miri test --locked -p tiderace-storage-core --lib -- point:: ordered:: raw:: page_store:: shard::
 
 update: ## Regenerate the CRDs, reference pages and deploy/tiderace.yaml
@@ -155,27 +155,27 @@ update: ## Regenerate the CRDs, reference pages and deploy/tiderace.yaml
 
 bench: setup ## Run the benchmarks: Nexmark, storage, queries, operator (BENCH="q0 q17 --cores 1 --rounds 1" runs only those queries)
 	cargo bench --locked --bench nexmark -- $(BENCH)
-	$(if $(BENCH),,cargo bench --locked --bench replayed -- $(if $(PEER),--peer $(abspath $(PEER))))
+	$(if $(BENCH),,cargo bench --locked --bench replayed -- $(if $(PEER),--peer "$$(realpath "$(PEER)")"))
 	$(if $(BENCH),,cargo bench --locked --bench ycsb -- $(YCSB))
 	$(if $(BENCH),,$(MAKE) --no-print-directory bench-query bench-operator)
 
 bench-flink: setup ## Compare Nexmark with Flink, installed by pip; takes 20 minutes (BENCH="q4 q7" selects queries, PEER=program another engine)
-	cargo bench --locked --bench replayed -- $(BENCH) --plain --peer $(abspath $(or $(PEER),engine/benches/flink/rate))
+	cargo bench --locked --bench replayed -- $(BENCH) --plain --peer "$$(realpath "$(or $(PEER),engine/benches/flink/rate)")"
 
 DUCKDB ?= $(CACHE)/duckdb/duckdb_cli/duckdb
 bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DUCKDB=path uses yours)
 	cargo build --release --locked --bin tiderace
-	[ -x $(DUCKDB) ] || python3 -m pip install --quiet --target $(CACHE)/duckdb duckdb-cli==2.0.1
-	worker/benches/beside-duckdb $(TIDERACE) $(DUCKDB)
+	[ -x "$(DUCKDB)" ] || python3 -m pip install --quiet --target "$(CACHE)/duckdb" duckdb-cli==2.0.1
+	worker/benches/beside-duckdb "$(TIDERACE)" "$(DUCKDB)"
 
 bench-cluster: setup ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
 	cargo build --release --locked --bin tiderace
-	worker/benches/cluster $(TIDERACE) $(CLUSTER)
-	$(if $(CLUSTER),,worker/benches/failover $(TIDERACE))
+	worker/benches/cluster "$(TIDERACE)" $(CLUSTER)
+	$(if $(CLUSTER),,worker/benches/failover "$(TIDERACE)")
 
 bench-state: setup ## Measure the cost of checkpoints, state larger than memory, restores and rescales (STATE="spill restore" selects)
 	cargo build --release --locked --bin tiderace
-	worker/benches/state $(TIDERACE) $(STATE)
+	worker/benches/state "$(TIDERACE)" $(STATE)
 
 bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log appends, checkpoints (YCSB="--keys 250000 --threads 1")
 	cargo bench --locked --bench ycsb -- $(YCSB)
@@ -183,40 +183,40 @@ bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log ap
 
 bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka broker (KAFKA="--records 500000")
 	cargo build --release --locked --bin tiderace
-	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
+	engine/connectors/kafka/bench "$(TIDERACE)" $(KAFKA)
 
 bench-lakes: setup ## Measure the Delta and Iceberg sinks, and Redis (LAKES="appends upserts" selects)
 	cargo build --release --locked --bin tiderace
-	e2e/services/lake-tools.sh python engine/connectors/lake/bench.py $(TIDERACE) $(LAKES)
-	$(if $(LAKES),,engine/connectors/redis/bench $(TIDERACE))
+	e2e/services/lake-tools.sh python engine/connectors/lake/bench.py "$(TIDERACE)" $(LAKES)
+	$(if $(LAKES),,engine/connectors/redis/bench "$(TIDERACE)")
 
 bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP ingest, and the cost of user functions
 	cargo build --release --locked --bin tiderace
-	worker/benches/serving $(TIDERACE)
-	engine/connectors/webhook/bench.py $(TIDERACE)
-	engine/wasm/bench $(TIDERACE)
+	worker/benches/serving "$(TIDERACE)"
+	engine/connectors/webhook/bench.py "$(TIDERACE)"
+	engine/wasm/bench "$(TIDERACE)"
 
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace
-	worker/benches/end-to-end $(TIDERACE) $(BENCH)
+	worker/benches/end-to-end "$(TIDERACE)" $(BENCH)
 
 bench-latency: services ## Measure latency in process and from Kafka to Kafka (BENCH="filter --mode spinning" selects cases in process)
 	cargo bench --locked --bench latency -- $(BENCH)
 	$(if $(BENCH),,cargo build --release --locked --bin tiderace)
-	$(if $(BENCH),,engine/connectors/kafka/bench-latency $(TIDERACE))
+	$(if $(BENCH),,engine/connectors/kafka/bench-latency "$(TIDERACE)")
 
 bench-expressions: setup ## Compare compiled expressions with the vector kernels
 	cargo build --release --locked --bin tiderace
-	worker/benches/expressions $(TIDERACE)
+	worker/benches/expressions "$(TIDERACE)"
 
 JOBS ?= 1000
 bench-operator: ## Measure the operator with 1000 jobs, a real API server and simulated pods (JOBS=100)
 	cargo build --release --locked --bin tiderace-operator --bin tiderace-e2e
-	$(CARGO_TARGET_DIR)/release/tiderace-e2e bench --jobs $(JOBS)
+	"$(CARGO_TARGET_DIR)/release/tiderace-e2e" bench --jobs $(JOBS)
 
 package: setup ## Build a Debian package and a tarball, and test them in an empty root
 	cargo build --release --workspace --locked --bin tiderace --bin kubectl-tiderace
-	packages/try $(CARGO_TARGET_DIR)/release
+	packages/try "$(CARGO_TARGET_DIR)/release"
 	packages/build
 
 # PROGRAMS=FOLDER takes programs that are built already.
@@ -227,18 +227,18 @@ deploy: ## Build the images, push them and install the charts into the current c
 	@release/deploy --check '$(REGISTRY)'
 	@.ci/setup
 	$(BUILD_DIST)
-	release/deploy '$(REGISTRY)' $(DIST) $(HELM_ARGS)
+	release/deploy '$(REGISTRY)' "$(DIST)" $(HELM_ARGS)
 
 release: setup ## Write images, charts, manifests, the plugin and packages, with checksums (VERSION=1.2.3 sets the version first)
 	@release/build --check
 	$(if $(filter command,$(origin VERSION)),release/set-version $(VERSION))
 	$(BUILD_DIST)
-	release/build $(DIST) $(or $(OUT),$(CARGO_TARGET_DIR)/release-files) $(REGISTRY)
+	release/build "$(DIST)" "$(or $(OUT),$(CARGO_TARGET_DIR)/release-files)" $(REGISTRY)
 
 try-install: setup ## Test cargo install with --path and --git; recompiles all dependencies
-	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/install packages/try-install --debug
+	CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)/install" packages/try-install --debug
 
 doc: setup rustdoc ## Build the API documentation and, if mdbook is installed, the book
-	@if command -v mdbook >/dev/null; then mdbook build docs --dest-dir $(CACHE)/book && echo "book: $(CACHE)/book/index.html"; \
+	@if command -v mdbook >/dev/null; then mdbook build docs --dest-dir "$(CACHE)/book" && echo "book: $(CACHE)/book/index.html"; \
 	else echo "the book needs mdbook (cargo install mdbook); its pages are plain Markdown, listed in docs/SUMMARY.md"; fi
 	@echo "API: $(CARGO_TARGET_DIR)/doc/tiderace_engine/index.html"
