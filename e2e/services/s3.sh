@@ -39,7 +39,7 @@ build() {
   local attempt tmp; tmp=$(mktemp -d "$E2E_DIST/.versitygw.XXXXXX")
   # A download may fail; what has arrived stays in Go's cache.
   for attempt in 1 2 3; do
-    GOBIN=$tmp GOFLAGS=-trimpath CGO_ENABLED=0 go install -ldflags='-s -w' \
+    GOBIN=$tmp GOFLAGS=-trimpath CGO_ENABLED=0 go install -gcflags=all=-dwarf=false -ldflags='-s -w' \
       "github.com/versity/versitygw/cmd/versitygw@$VERSION" >"$STATE/install.log" 2>&1 && break
     [ "$attempt" -lt 3 ] || { tail -n 20 "$STATE/install.log" >&2; rm -rf "$tmp"; die "could not build $VERSION"; }
     sleep 2

@@ -82,7 +82,9 @@ fn main() -> ExitCode {
 /// Understands enough of the arguments of an ordinary test program for `cargo test`.
 fn run_tests(arguments: &[&str]) -> TestResult {
     let filters: Vec<_> = arguments.iter().filter(|argument| !argument.starts_with('-')).collect();
-    let is_chosen = |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(**filter));
+    let is_skipped = |name: &str| arguments.iter().any(|argument| argument.strip_prefix("--skip=") == Some(name));
+    let is_chosen =
+        |name: &str| !is_skipped(name) && (filters.is_empty() || filters.iter().any(|filter| name.contains(**filter)));
     for (name, test) in TESTS.iter().filter(|(name, _)| is_chosen(name) && !arguments.contains(&"--ignored")) {
         if arguments.contains(&"--list") {
             println!("{name}: test");

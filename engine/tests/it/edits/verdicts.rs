@@ -313,8 +313,9 @@ fn a_rebuilt_job_ends_with_the_rows_of_its_new_sql() {
             "o: SELECT -total AS total FROM g",
         ],
     ] {
-        ends_like_the_last(queries, [1, 1, 1]);
-        ends_like_the_last(queries, [2, 3, 2]);
+        for cores in [[2, 3, 2], [1, 1, 1]].into_iter().take(tiderace_testing::rounds(1, 2)) {
+            ends_like_the_last(queries, cores);
+        }
     }
 }
 
