@@ -14,7 +14,7 @@ use crate::lock;
 
 /// Shorter than any election that can lose records.
 const PAUSE: Duration = Duration::from_millis(250);
-/// For each partition. Beyond it, only the newest is added.
+/// For each partition. Beyond it, each record replaces the last.
 pub const RECORDS_MAX: usize = 4096;
 
 /// A record, with hashes of its key and value.
