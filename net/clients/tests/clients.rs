@@ -3,6 +3,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::process::Command;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -61,13 +62,43 @@ fn a_failure_is_known_by_its_code_and_never_quotes_the_response() {
 }
 
 #[test]
-fn plain_http_uses_our_connector_unless_it_would_ignore_a_setting() {
+fn s3_uses_our_connector_unless_it_would_ignore_a_setting() {
     for agent in [None, Some("custom")] {
         let (url, served) = serve("403 Forbidden", "");
         list(agent.map_or_else(|| s3(&url), |agent| s3(&url).with(Key::Client(ClientConfigKey::UserAgent), agent)));
         assert!(served.join().unwrap().contains(&format!("user-agent: {}", agent.unwrap_or("tiderace"))));
     }
     assert_eq!(list(s3(&serve("403 Forbidden", "").0).with(ALLOW_HTTP, "false")).status, None);
+}
+
+#[test]
+fn s3_over_https_trusts_the_named_cas_also_after_a_byte_order_mark() {
+    const ENDPOINT: &str = "TEST_ENDPOINT";
+    if let Ok(endpoint) = std::env::var(ENDPOINT) {
+        println!("{:?}", list(s3(&endpoint).with(ALLOW_HTTP, "false")));
+        return;
+    }
+    let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap());
+    let config = tiderace_tls::https_server(None, own.cert.pem().as_bytes(), own.signing_key.serialize_pem().as_bytes()).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+    std::thread::spawn(move || {
+        for socket in listener.incoming() {
+            let mut tls = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), socket.unwrap());
+            if BufReader::new(&mut tls).lines().map_while(Result::ok).any(|line| line.is_empty()) {
+                tls.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n").unwrap();
+            }
+        }
+    });
+    for (ca, expected) in [(format!("\u{feff}{}", own.cert.pem()), "status: Some(403)"), (other.cert.pem(), "certificate")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, ca).unwrap();
+        // A process of its own, for its environment.
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["s3_over_https", "--nocapture"]).env_clear().env(ENDPOINT, &endpoint).env("SSL_CERT_FILE", file.path());
+        let printed = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        assert!(printed.contains(expected), "{printed}");
+    }
 }
 
 #[test]

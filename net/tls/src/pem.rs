@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// A certificate in DER format.
 pub type Certificate = CertificateDer<'static>;
@@ -25,7 +26,7 @@ pub fn read(value: &str) -> io::Result<Vec<u8>> {
 }
 
 fn without_bom(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
+    pem.strip_prefix(BOM).unwrap_or(pem)
 }
 
 /// At least one certificate. Other blocks are skipped, as a file may also hold the key.

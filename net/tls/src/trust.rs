@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::pem::Certificate;
+use crate::pem::{BOM, Certificate, certificates, read};
 
 /// What a server's certificate is checked against.
 #[derive(Debug)]
@@ -35,7 +35,10 @@ impl Trust {
 
 /// Reads the system's CAs, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
 pub fn system_roots() -> Vec<Certificate> {
-    rustls_native_certs::load_native_certs().certs
+    // The library misses the first certificate of a file with a byte order mark.
+    let marked = std::env::var("SSL_CERT_FILE").ok().and_then(|path| read(&path).ok()).filter(|pem| pem.starts_with(BOM));
+    let marked = marked.and_then(|pem| certificates("SSL_CERT_FILE", &pem).ok()).unwrap_or_default();
+    [marked, rustls_native_certs::load_native_certs().certs].concat()
 }
 
 /// Whether a certificate in DER format is valid for a name. Doesn't check its issuer.

@@ -1,5 +1,6 @@
 //! Clients of S3 and compatible services, and AWS credentials.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,9 @@ pub use object_store::aws::AmazonS3ConfigKey as Key;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::{ClientConfigKey, ClientOptions, Error, Result, RetryConfig};
-use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::{ClientBuilder, Url};
+use tiderace_tls::Trust;
 
 use super::Store;
 
@@ -47,7 +50,10 @@ impl Builder {
     /// Adds or replaces a setting.
     #[must_use]
     pub fn with(self, key: Key, value: impl Into<String>) -> Self {
-        let has_connection_settings = self.has_connection_settings || matches!(key, Key::Client(_)) && key != ALLOW_HTTP;
+        let value = value.into();
+        // The library knows more spellings of a boolean.
+        let is_known = key == ALLOW_HTTP && matches!(value.as_str(), "true" | "false");
+        let has_connection_settings = self.has_connection_settings || matches!(key, Key::Client(_)) && !is_known;
         Self { inner: self.inner.with_config(key, value), has_connection_settings }
     }
 
@@ -68,12 +74,8 @@ impl Builder {
         }
         // The library would panic at the first request.
         let invalid = |error| Error::Generic { store: "S3", source: format!("the endpoint is not a URL: {error}").into() };
-        let url = self.endpoint().map(|endpoint| Url::parse(&endpoint)).transpose().map_err(invalid)?;
-        let is_plain = url.is_some_and(|url| url.scheme() == "http" && url.domain().is_none())
-            && self.get(ALLOW_HTTP).as_deref() == Some("true")
-            && self.get(Key::AccessKeyId).is_some()
-            && !self.has_connection_settings;
-        let builder = if is_plain { self.inner.with_http_connector(PlainHttp) } else { self.inner };
+        self.endpoint().map(|endpoint| Url::parse(&endpoint)).transpose().map_err(invalid)?;
+        let builder = if self.has_connection_settings { self.inner } else { self.inner.with_http_connector(Connector) };
         Ok(Arc::new(builder.build()?))
     }
 
@@ -89,16 +91,34 @@ impl Store for AmazonS3 {
     }
 }
 
-/// Unlike the library's connector, it doesn't begin by reading the system's CAs. But it ignores connection settings, which
-/// providers of credentials also have, and doesn't shuffle a host name's addresses.
+/// Connects with our TLS setup. It knows only those connection settings that the library varies by itself, for instance metadata.
 #[derive(Debug)]
-struct PlainHttp;
+struct Connector;
 
-impl HttpConnector for PlainHttp {
-    fn connect(&self, _: &ClientOptions) -> Result<HttpClient> {
-        let builder = crate::http::builder(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).user_agent("tiderace");
-        let builder = builder.redirect(reqwest::redirect::Policy::default()).no_gzip().no_brotli().no_zstd().no_deflate();
-        builder.build().map(HttpClient::new).map_err(|error| Error::Generic { store: "S3", source: error.into() })
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
+        let setting = |key| options.get_config_value(&key).unwrap_or_default();
+        let connect_s = setting(ClientConfigKey::ConnectTimeout).trim_end_matches('s').parse();
+        // Without ALPN it speaks HTTP/1, whose separate connections are faster for large objects.
+        let builder = ClientBuilder::new().use_preconfigured_tls(tiderace_tls::client(Trust::SYSTEM)).user_agent("tiderace");
+        let builder = builder.timeout(REQUEST_TIMEOUT).connect_timeout(connect_s.map_or(CONNECT_TIMEOUT, Duration::from_secs));
+        let builder = builder.https_only(setting(ClientConfigKey::AllowHttp) != "true").dns_resolver(Arc::new(Shuffled));
+        let client = builder.no_gzip().no_brotli().no_zstd().no_deflate().build();
+        client.map(HttpClient::new).map_err(|error| Error::Generic { store: "S3", source: error.into() })
+    }
+}
+
+/// Spreads connections over a host name's addresses.
+struct Shuffled;
+
+impl Resolve for Shuffled {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let (mut addresses, random) =
+                (Vec::from_iter(tokio::net::lookup_host((name.as_str(), 0)).await?), RandomState::new());
+            addresses.sort_by_key(|address| random.hash_one(address));
+            Ok(Box::new(addresses.into_iter()) as Addrs)
+        })
     }
 }
 
