@@ -168,6 +168,15 @@ pub static ALL: &[Query] = &[
         oracle: |input| sessions(input).map(summary).collect(),
     },
     Query {
+        name: "session_values",
+        operators: &["SessionAggregate"],
+        sql: "SELECT min(id), count(DISTINCT v) FROM SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '4.5' SECOND)
+              GROUP BY k, window_start, window_end",
+        output: Output::Appends,
+        columns: 2,
+        oracle: |input| sessions(input).map(|g| vec![g[0].id, values(&g).len() as i64]).collect(),
+    },
+    Query {
         name: "session_rows",
         operators: &["SessionAssign"],
         sql: "SELECT min(id), count(*), sum(v) FROM SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '4.5' SECOND)

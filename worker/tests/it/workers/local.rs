@@ -162,6 +162,14 @@ fn a_stop_right_after_a_restore_keeps_the_restored_state() {
     second.succeed();
     let saved = tiderace(&["savepoint", &path("second"), &path("again")]);
     assert_eq!(saved.exit, 0, "{}", saved.notes);
+
+    // One process is stopped while it rescales the state, which takes too little time for `until`.
+    let mut third = Run::start(folder.path(), sql, &["--checkpoint-dir=third", "--restore-from=again"]);
+    while !third.read("stderr").contains("restoring the savepoint") && !third.has_exited() {}
+    signal(third.child.id(), Signal::TERM);
+    third.succeed();
+    let saved = tiderace(&["savepoint", &path("third"), &path("last")]);
+    assert_eq!(saved.exit, 0, "{}", saved.notes);
 }
 
 #[test]
