@@ -116,6 +116,11 @@ pub trait Resumable {
     fn check_positions(&self, _positions: &[Position], _is_new_job: bool) -> Result<()> {
         Ok(())
     }
+    /// Fails if it would give wrong rows from the positions of all cores of `before`, which it replaces after an edit or an upgrade.
+    /// Called on a source that has not begun; may do I/O, but changes nothing. `progress` is told each step of a long check.
+    fn check_edit(&self, _before: AnySource<'_>, _positions: &[Position], _progress: &dyn Fn(&str)) -> Result<()> {
+        Ok(())
+    }
     /// Why a job with this table cannot have checkpoints, if that is known before it starts.
     fn checkpoint_obstacle(&self) -> Option<Diagnostic> {
         None

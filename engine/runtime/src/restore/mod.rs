@@ -22,8 +22,8 @@ pub use self::load::StoredNode;
 pub use self::migration::{Backfill, Migration, Origin};
 use self::transfer::Transfer;
 use crate::checkpoint::{
-    CheckpointOptions, Start, StartNode, Volume, claim_directory, definition_hash, hand_over, lock, new_job_id, purge_job,
-    staged, unusable,
+    CheckpointOptions, NodeState, Start, StartNode, Volume, claim_directory, definition_hash, hand_over, lock, new_job_id,
+    purge_job, staged, unusable,
 };
 pub use crate::checkpoint::{Scratch, Shape, StoredCheckpoint, Target, worker_volume};
 use crate::connect::WriteHistory;
@@ -31,6 +31,7 @@ use crate::cores::source::greatest_event_time;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, Role};
 use crate::ids::CoreId;
+use crate::job::control::at_node;
 
 /// How the job will start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,6 +119,9 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
     if let Some(stored) = stored {
         // A savepoint of a finished job must reach the directory, too, or the next start would run the job again.
         prepared.reopens_finished = is_imported || migration.has_new_work(graph);
+        if !stored.is_finished() || prepared.reopens_finished {
+            check_sources(request, stored)?;
+        }
         prepared.is_staged = is_imported || target.new_job || !fits_in_place(stored, graph, migration, target);
         if prepared.is_staged || stored.record().is_some() {
             start.nodes = start_nodes(stored, graph, migration, prepared.is_staged)?;
@@ -147,6 +151,28 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
 /// Removes what [`prepare`] has written. The job does so itself with its first checkpoint.
 pub fn discard(target: &Target) -> Result<()> {
     target.volumes.iter().try_for_each(|volume| Start::remove(volume))
+}
+
+/// Asks the sources of a changed job whether they can go on from the stored positions.
+fn check_sources(request: Request<'_>, stored: &StoredCheckpoint) -> Result<()> {
+    let Request { graph, migration, progress, .. } = request;
+    let Some(old) = migration.old.as_ref().filter(|_| stored.record() != Some(migration.record.as_str())) else { return Ok(()) };
+    let cores = (0..stored.shape().cores).map(|core| stored.note(core).map(load::states)).collect::<Result<Vec<_>>>()?;
+    for (node, origin) in graph.nodes.iter().zip(&migration.nodes) {
+        let Some(from) = origin.old() else { continue };
+        let (Role::Source(spec), Role::Source(before)) = (&node.role, &old.nodes[from].role) else { continue };
+        let states = cores.iter().filter_map(|states| source_state(stored, states, &node.name, from));
+        let positions = Vec::from_iter(states.map(|state| state.position.clone()));
+        let checked = spec.source.capabilities().require_resumable()?.check_edit(&*before.source, &positions, progress);
+        checked.map_err(|failure| at_node(failure, "source", &node.name))?;
+    }
+    Ok(())
+}
+
+/// Among the `states` of a stored core, that of the source which was node `old`.
+fn source_state<'a>(stored: &StoredCheckpoint, states: &'a [NodeState], name: &str, old: usize) -> Option<&'a NodeState> {
+    // Without a record, the old plan's indexes need not be those of the note.
+    stored.record().map_or_else(|| states.iter().find(|state| state.name == name), |_| states.get(old))
 }
 
 /// Whether each core can load its own folder, without a change to any record.
@@ -181,9 +207,7 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
         for core in 0..stored.shape().cores {
             let states = load::states(stored.note(core)?);
             for (at, node) in graph.nodes.iter().enumerate().filter(|(_, node)| matches!(node.role, Role::Source(_))) {
-                // Without a record, the old plan's indexes need not be those of the note.
-                let by_name = || states.iter().find(|state| state.name == node.name);
-                let state = migration.nodes[at].old().and_then(|old| stored.record().map_or_else(by_name, |_| states.get(old)));
+                let state = migration.nodes[at].old().and_then(|old| source_state(stored, &states, &node.name, old));
                 read_us[at] = read_us[at].max(state.and_then(greatest_event_time));
             }
         }

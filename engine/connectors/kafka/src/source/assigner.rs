@@ -96,7 +96,9 @@ impl Assigner {
         let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| scan.partitions(&checkpoints.positions))?;
         let excused = (0..partitions.len()).filter(|at| partitions[*at].accepted_loss < scan.accepted_loss).collect();
         let split = |position: PartitionOffset| {
-            Split::new(PartitionOffset { accepted_loss: position.accepted_loss.max(scan.accepted_loss), ..position }, 0, 0)
+            let accepted_loss = position.accepted_loss.max(scan.accepted_loss);
+            let stamped_from = scan.has_stamps.then(|| position.stamped_from.unwrap_or(position.offset));
+            Split::new(PartitionOffset { accepted_loss, stamped_from, ..position }, 0, 0)
         };
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
@@ -558,6 +560,7 @@ impl Assigner {
                 epoch: None,
                 is_missing: false,
                 accepted_loss: self.scan.accepted_loss,
+                stamped_from: self.scan.has_stamps.then_some(0),
             };
             if offset < low {
                 position.offset = self.within(&position, low, self.scan.accepted_loss > 0)?;
@@ -567,11 +570,11 @@ impl Assigner {
         if matches!(start, Bound::Group | Bound::Offsets(_)) && !splits.is_empty() {
             self.log_start(without_offset, splits.len(), !starts.foreign.is_empty());
         }
-        match (refresh, self.scan.kind, splits.len()) {
+        match (refresh, self.scan.kind == Kind::Upsert && !self.scan.has_stamps, splits.len()) {
             (Refresh::FirstStart, ..) | (.., 0) => {}
             _ if self.shared.stage() == Stage::Switching => {}
-            (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "reading new partitions"),
-            (_, Kind::Upsert, partitions) => {
+            (_, false, partitions) => tracing::info!(table = self.scan.table, partitions, "reading new partitions"),
+            (_, true, partitions) => {
                 tracing::warn!(
                     table = self.scan.table,
                     partitions,

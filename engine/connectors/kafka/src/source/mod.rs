@@ -13,6 +13,7 @@ mod intake;
 mod metadata;
 mod mirror;
 mod offset;
+mod outdated;
 mod partition;
 mod probe;
 mod reader;
@@ -42,6 +43,7 @@ use crate::login::Properties;
 use crate::options::{self, Kind};
 use crate::{internal, lock};
 use assigner::Assigner;
+use outdated::OrderCheck;
 use reader::Reader;
 use rows::RowPlan;
 use scan::Scan;
@@ -196,6 +198,13 @@ impl Resumable for KafkaSource {
         let checkpoints = RunCheckpoints { version: 1, positions: positions.to_vec(), ..RunCheckpoints::default() };
         let run = JobRun::default().with_checkpoints(checkpoints);
         Assigner::start(&self.scan, self.properties.login()?, &run, None).map(|shared| shared.close())
+    }
+
+    fn check_edit(&self, before: AnySource<'_>, positions: &[Position], progress: &dyn Fn(&str)) -> Result<()> {
+        let before = before.as_any().and_then(|before| before.downcast_ref::<Self>());
+        let Some(before) = before.filter(|_| self.scan.has_stamps) else { return Ok(()) };
+        let stamped = before.scan.has_stamps.then_some(&before.scan.topics);
+        OrderCheck { scan: &self.scan, rows: &self.rows, stamped, progress }.run(positions, || self.properties.login())
     }
 }
 

@@ -11,7 +11,7 @@ pub const LAYOUT: u32 = 1;
 /// In place of the topic id: the partition was deleted, the job continued, and its offset means nothing. It is read from its start if it comes back.
 pub const DELETED: &str = "deleted";
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionOffset {
     pub layout: u32,
     pub topic: String,
@@ -40,6 +40,9 @@ pub struct PartitionOffset {
     /// The highest value of `scan.accept-loss` that a start has used.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub accepted_loss: u64,
+    /// The offset from which the job has stamped the records, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamped_from: Option<i64>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BinaryViewArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryViewArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array,
+};
 use arrow::compute::{nullif, take};
 use arrow::datatypes::{FieldRef, SchemaRef};
 use arrow::error::ArrowError;
@@ -41,6 +43,8 @@ enum Column {
 
 pub struct RowPlan {
     pub schema: SchemaRef,
+    /// The columns of the primary key; empty unless it has them all.
+    pub key: Vec<usize>,
     wanted: Wanted,
     kind: Kind,
     columns: Vec<Column>,
@@ -93,6 +97,7 @@ impl RowPlan {
         let keys = layout.key.as_ref().map(|key| decoders(key, &of_key, Vec::new(), true)).transpose()?;
         Ok(Self {
             schema: table.schema.clone(),
+            key: table.primary_key.clone(),
             keys: keys.filter(|_| !of_key.is_empty()),
             values: decoders(&layout.value, &of_value, of_format, false)?,
             value_columns: of_value.len(),
@@ -105,8 +110,10 @@ impl RowPlan {
         })
     }
 
-    pub fn has_stamps(&self) -> bool {
-        self.columns.iter().any(|column| matches!(column, Column::Stamp))
+    /// The stamp of each row, if the table has stamps.
+    pub fn stamps<'a>(&self, rows: &'a RecordBatch) -> impl Iterator<Item = RecordStamp> + use<'a> {
+        let column = self.columns.iter().position(|column| matches!(column, Column::Stamp));
+        column.into_iter().flat_map(|at| rows.column(at).as_binary_view()).flatten().filter_map(RecordStamp::decode)
     }
 
     /// The value of [`UNCHANGED`] for an update that lacks these value columns.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaResult;
 use regex::Regex;
+use tiderace_base::record_stamp::RECORD_STAMP;
 
 use super::offset::{self, PartitionOffset};
 use crate::client::Client;
@@ -30,7 +31,7 @@ impl Topics {
     }
 
     /// Whether the table reads this topic. Its position also has those that an edit has removed, in case they come back.
-    fn contains(&self, topic: &str) -> bool {
+    pub fn contains(&self, topic: &str) -> bool {
         match self {
             Self::Named(names) => names.iter().any(|name| name == topic),
             Self::Pattern(pattern) => pattern.is_match(topic),
@@ -96,6 +97,8 @@ pub struct Scan {
     pub has_deletes: bool,
     /// Whether the job keeps each key's last row, so that it needs only a key's last change.
     pub is_read_as_upserts: bool,
+    /// Whether the job orders the records of a key by their stamps.
+    pub has_stamps: bool,
 }
 
 impl Scan {
@@ -151,6 +154,7 @@ impl Scan {
             end,
             kind,
             has_deletes: kind == Kind::Upsert,
+            has_stamps: table.metadata.iter().any(|(_, key)| key == RECORD_STAMP),
             is_read_as_upserts: kind == Kind::Upsert
                 || table.physical.fields().iter().any(|field| field.metadata().contains_key(UPSERT_KEY)),
         })

@@ -14,6 +14,7 @@ use super::group::Group;
 use super::reading::TOTALS;
 use super::*;
 use crate::connect::{CoreInit, JobRun, SourceEvent};
+use crate::error::Code;
 
 const COLUMNS: &str = "(k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)";
 
@@ -93,10 +94,74 @@ fn a_job_of_plan_version_2_keeps_its_rows_and_gains_the_order() {
     ];
     for (job, upserts, expected) in rounds {
         write(topic, upserts);
-        let pipeline = job.start().unwrap();
-        until(|| view(&pipeline) == [expected]);
-        pipeline.stop().unwrap();
+        run_until(job, expected);
     }
+}
+
+/// Runs `job` until its view has the row `expected`.
+fn run_until(job: PipelineBuilder, expected: &str) {
+    let pipeline = job.start().unwrap();
+    until(|| view(&pipeline) == [expected] && status(&pipeline, "t").behind == Some(0));
+    pipeline.stop().unwrap();
+}
+
+#[track_caller]
+fn assert_refused(job: PipelineBuilder, cause: &str, consent: u64) {
+    let error = job.start().map(|pipeline| pipeline.abort()).unwrap_err().0.remove(0);
+    assert!(error.code == Code::RecordsGone && error.message.contains(cause), "{error}");
+    assert!(error.hint.unwrap().contains(&format!("'scan.accept-loss' = '{consent}'")));
+}
+
+#[test]
+fn an_upgrade_is_refused_if_an_unread_record_is_outdated() {
+    let (directory, topic) = (tempfile::tempdir().unwrap(), "moved-behind");
+    SHARED.topic(topic, 2);
+    let job = |options| kept(&(table("t", topic, options) + TOTALS), directory.path()).cores(2);
+    write(topic, &[(1, 5, 1, Some(5))]);
+    run_until(job(&[]).setting("plan.version", "2"), "1 5");
+    // The outdated record is not the first unread one.
+    write(topic, &[(0, 9, 2, Some(10)), (0, 4, 1, Some(4))]);
+    assert_refused(job(&[]), "moved-behind/0 (4 ms) would replace a record", 1);
+    run_until(job(&["'scan.accept-loss' = '1'"]), "2 14");
+}
+
+#[test]
+fn an_added_topic_is_compared_with_what_was_read_before_an_upgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    let job = |topics| kept(&(table("t", topics, &[]) + TOTALS), directory.path());
+    ["unstamped", "unstamped-fine", "unstamped-old"].iter().for_each(|topic| SHARED.topic(topic, 1));
+    write("unstamped", &[(0, 10, 1, Some(1)), (0, 10, 2, Some(2))]);
+    run_until(job("unstamped").setting("plan.version", "2"), "2 3");
+    write("unstamped", &[(0, 20, 2, Some(20))]);
+    run_until(job("unstamped"), "2 21");
+    write("unstamped-fine", &[(0, 5, 2, Some(5)), (0, 5, 3, Some(300))]);
+    run_until(job("unstamped;unstamped-fine"), "3 321");
+    write("unstamped-old", &[(0, 5, 1, Some(5))]);
+    assert_refused(job("unstamped;unstamped-fine;unstamped-old"), "unstamped-old/0 (5 ms) would replace a record", 1);
+}
+
+#[test]
+fn an_added_topic_is_refused_only_if_it_would_bring_back_a_deleted_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let job = |topics: &[&str], options| {
+        let topics = Vec::from_iter(topics.iter().map(|topic| format!("added-{topic}"))).join(";");
+        kept(&(table("t", &topics, options) + TOTALS), directory.path()).cores(2)
+    };
+    ["main", "fine", "first", "last"].iter().for_each(|topic| SHARED.topic(&format!("added-{topic}"), 2));
+    // More deletes than are compared at a time. Key 1 comes back.
+    let deletes = (2..250).map(|k| (0, 10, k, None));
+    write("added-main", &Vec::from_iter([(0, 9, 1, None), (0, 20, 1, Some(1))].into_iter().chain(deletes)));
+    run_until(job(&["main"], &[]), "1 1");
+    write("added-fine", &[(0, 5, 1000, Some(10)), (0, 5, 1, Some(5)), (1, 30, 2, Some(100)), (1, 5, 3, None)]);
+    run_until(job(&["main", "fine"], &[]), "3 111");
+    write("added-first", &[(1, 5, 4, Some(1000))]);
+    write("added-last", &[(0, 5, 249, Some(1000))]);
+    assert_refused(job(&["main", "fine", "first"], &[]), "added-first/1 (5 ms) would bring back", 1);
+    assert_refused(job(&["main", "fine", "last"], &[]), "added-last/0 (5 ms) would bring back", 1);
+    // The job still has these deletes. The consent doesn't cover the next edit.
+    let consent = ["'scan.accept-loss' = '1'"];
+    run_until(job(&["main", "fine", "first"], &consent), "3 111");
+    assert_refused(job(&["main", "fine", "first", "last"], &consent), "added-last/0", 2);
 }
 
 #[test]

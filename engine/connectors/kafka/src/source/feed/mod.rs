@@ -27,6 +27,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::login::Login;
 use fetcher::Fetcher;
 use queue::QueueFeed;
+pub use queue::with_record;
 
 /// A core's queue takes half of the core's share of the table's memory, between these bounds.
 const QUEUE_BYTES: (usize, usize) = (2 << 20, 32 << 20);

@@ -141,22 +141,29 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
     match message.error() {
         Some(RDKafkaErrorCode::PartitionEOF) => inlet.end(offset),
         Some(error) => inlet.error(error, offset)?,
-        None => {
-            headers.clear();
-            let push = |name: &[u8], value: Option<&[u8]>| {
-                frame::push(headers, Some(name));
-                frame::push(headers, value);
-            };
-            if wanted.headers
-                && let Err(error) = message.headers(push)
-            {
-                return inlet.error(error, offset).map(|()| true);
-            }
-            let (time_ms, is_append_time) = message.timestamp();
-            let leader_epoch = message.leader_epoch();
-            let head = &Head { offset, time_ms, is_append_time, leader_epoch };
-            return Ok(inlet.record(&Record { head, key: message.key(), value: message.value(), headers }));
-        }
+        None => match with_record(message, wanted, headers, |record| inlet.record(record)) {
+            Ok(has_room) => return Ok(has_room),
+            Err(error) => inlet.error(error, offset)?,
+        },
     }
     Ok(true)
+}
+
+/// Calls `take` with the record of a message that is no error. `headers` is a buffer.
+pub fn with_record<T>(
+    message: &Message<'_>,
+    wanted: Wanted,
+    headers: &mut Vec<u8>,
+    take: impl FnOnce(&Record<'_>) -> T,
+) -> Result<T, RDKafkaErrorCode> {
+    headers.clear();
+    if wanted.headers {
+        message.headers(|name, value| {
+            frame::push(headers, Some(name));
+            frame::push(headers, value);
+        })?;
+    }
+    let (time_ms, is_append_time) = message.timestamp();
+    let head = &Head { offset: message.offset(), time_ms, is_append_time, leader_epoch: message.leader_epoch() };
+    Ok(take(&Record { head, key: message.key(), value: message.value(), headers }))
 }
