@@ -122,6 +122,8 @@ fn a_lookup_that_hangs_is_passed_by_rows_and_checkpoints_but_not_by_the_watermar
     until(|| key(1, |key| key.asked == 1));
     push(&job, [(2, 6), (3, 50)]);
     until(|| view(&job, "r") == ["1 2 -2", "2 3 -3"]);
+    // A checkpoint in which those two rows still wait would cover them too, but not this one.
+    push(&job, [(100, 50)]);
     job.checkpoint().unwrap();
     assert!(view(&job, "w").is_empty());
     job.abort();
