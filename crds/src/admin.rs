@@ -141,7 +141,7 @@ pub struct ClusterStatus {
     /// What the job is waiting for, as a phrase such as `worker 2 to join`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
-    /// Why this worker cannot take over from a lost one, although the checkpoints are in S3.
+    /// Why this worker cannot take over from a lost one, although the checkpoints are in S3 or have copies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takeover_obstacle: Option<String>,
     /// The version of the newest checkpoint that all workers have published, also one that was restored; absent if there is none.
@@ -156,8 +156,24 @@ pub struct ClusterStatus {
     /// The share of the last few seconds that this worker's cores were busy, from 0 to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub busy: Option<f64>,
+    /// On how many volumes each worker's state should be, counting its own: `spec.storage.copies`, and at most the number of
+    /// workers. Absent for a job without copies.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub copies: u32,
     /// All workers of the job, by ordinal.
     pub workers: Vec<PeerStatus>,
+}
+
+impl ClusterStatus {
+    /// The fewest current copies of any worker's state; `None` for a job without copies.
+    #[must_use]
+    pub fn fewest_copies(&self) -> Option<u32> {
+        self.workers.iter().map(PeerStatus::copies).min().filter(|_| self.copies > 1)
+    }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// A worker in [`ClusterStatus`].
@@ -175,6 +191,19 @@ pub struct PeerStatus {
     /// The ordinal of the worker that does its work while it is lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hosted_by: Option<u32>,
+    /// The ordinals of the other workers that have a current copy of its state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<u32>,
+}
+
+impl PeerStatus {
+    /// How many current copies its state has: that of the worker that does its work, unless it is missing, and its standbys'.
+    #[must_use]
+    pub fn copies(&self) -> u32 {
+        let holder = self.hosted_by.or(self.missing_since_ms.is_none().then_some(self.ordinal));
+        let others = self.standbys.iter().filter(|standby| Some(**standby) != holder);
+        others.count() as u32 + u32::from(holder.is_some())
+    }
 }
 
 /// A lasting condition of one source or sink.

@@ -368,6 +368,8 @@ spec:
             ("cpu: 2", "cpu: 300", 11, "resources.cpu may not be more than maxParallelism"),
             ("memory: 1Gi", "memory: lots", 11, "must be an amount of memory"),
             ("  config:", "  maxParallelism: 40000\n  config:", 12, "spec.maxParallelism must be at most 32768"),
+            ("  config:", "  storage: {size: 1Gi, copies: 6}\n  config:", 12, "spec.storage.copies must be at most 5"),
+            ("  config:", "  storage: {size: 1Gi, copies: 0}\n  config:", 12, "spec.storage.copies must be at least 1"),
             (
                 "    inline: |",
                 "    configMapKeyRef: {name: a, key: b}\n    inline: |",

@@ -290,6 +290,12 @@ impl StreamingJobSpec {
         self.storage.as_ref().is_none_or(|storage| storage.checkpoints != Some(false))
     }
 
+    /// `storage.copies`, or its default. A job with fewer workers keeps one copy on each.
+    #[must_use]
+    pub fn copies(&self) -> u32 {
+        self.storage.as_ref().and_then(|storage| storage.copies).unwrap_or(1).max(1)
+    }
+
     /// The user's own ServiceAccount, whether `serviceAccount` or `template` names it.
     #[must_use]
     pub fn service_account_name(&self) -> Option<&str> {
@@ -391,7 +397,9 @@ pub struct Resources {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
     validation = Rule::new("has(self.storageClassName) == has(oldSelf.storageClassName)")
-        .message("storage.storageClassName can't change: volumes don't move between classes")
+        .message("storage.storageClassName can't change: volumes don't move between classes"),
+    validation = Rule::new("!has(self.copies) || self.copies <= 1 || !has(self.checkpoints) || self.checkpoints")
+        .message("copies above 1 needs checkpoints: remove storage.copies or storage.checkpoints")
 )]
 #[non_exhaustive]
 pub struct Storage {
@@ -412,13 +420,20 @@ pub struct Storage {
     /// restart. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoints: Option<bool>,
+
+    /// On how many workers' volumes each worker's state is kept, counting its own: 1 to 5, and at most one for each worker. With
+    /// 2 or more, the job survives a lost volume; with three or more workers, the others also take over from a lost one. Defaults
+    /// to 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 5))]
+    pub copies: Option<u32>,
 }
 
 impl Storage {
     /// Volumes of this size and the default class, which outlive the job.
     #[must_use]
     pub fn new(size: MemorySize) -> Self {
-        Self { size, storage_class_name: None, retention: Retention::default(), checkpoints: None }
+        Self { size, storage_class_name: None, retention: Retention::default(), checkpoints: None, copies: None }
     }
 }
 

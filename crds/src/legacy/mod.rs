@@ -58,7 +58,7 @@ crate::mirror! {
 crate::mirror! {
     #[derive(Clone, Debug, PartialEq)]
     struct Storage => v1alpha1::Storage { size: MemorySize, storage_class_name: Option<String>, retention: Retention, }
-    with { checkpoints: None, }
+    with { checkpoints: None, copies: None, }
 }
 
 /// The released form of `v1alpha1::Upgrade`.

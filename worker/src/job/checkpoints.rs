@@ -6,11 +6,14 @@ use tiderace_engine::connect::{ReplicationSlot, Resumable, TwoPhaseCommit};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
+use tiderace_engine::runtime::remote::is_remote;
 
 use crate::job::job_file::JobFile;
 
 /// The checkpoint directory of a job that names none, relative to the working directory.
 pub(crate) const DIRECTORY_DEFAULT: &str = "checkpoints";
+/// With fewer workers, the loss of one leaves no majority that could take over.
+const FAILOVER_WORKERS_MIN: usize = 3;
 
 /// A folder relative to the working directory, or an `s3://` URL. Several workers always need checkpoints. A single one has them
 /// if it has a volume and the job allows them.
@@ -26,6 +29,51 @@ pub(crate) fn check_allowed(file: &JobFile, directory: Option<&Path>) -> Result<
     }
     let message = "spec.storage.checkpoints is false, but the job sets 'checkpoint.directory' or has several workers";
     Err(Diagnostic::new(Code::InvalidConfig, message).hint("remove spec.storage.checkpoints"))
+}
+
+/// Fails if the job asks for copies of checkpoints that `directory` doesn't put on each worker's own volume.
+pub(crate) fn check_copies(file: &JobFile, directory: Option<&Path>) -> Result<(), Diagnostic> {
+    let (why, hint) = match directory {
+        _ if file.copies <= 1 => return Ok(()),
+        None => ("the job has no checkpoints".to_owned(), "remove spec.storage.copies"),
+        Some(directory) if is_remote(directory) => (
+            "'checkpoint.directory' is in S3, where every worker can read the checkpoints already".to_owned(),
+            "remove spec.storage.copies, or remove 'checkpoint.directory' to use the workers' volumes",
+        ),
+        Some(directory) if !is_private(directory) => (
+            format!("'checkpoint.directory' is '{}', which may be shared by the workers", directory.display()),
+            "remove 'checkpoint.directory', or set it to a relative path without '..'",
+        ),
+        Some(_) => return Ok(()),
+    };
+    Err(Diagnostic::new(Code::InvalidConfig, format!("spec.storage.copies is {}, but {why}", file.copies)).hint(hint))
+}
+
+/// Fails if the job asks for failover with copies, and a sink writes to a folder that only its own pod can see.
+pub(crate) fn check_takeover(plan: &JobPlan, file: &JobFile) -> Result<(), Diagnostic> {
+    let Some(folders) = file.folders.as_ref().filter(|_| file.copies > 1 && file.replicas >= FAILOVER_WORKERS_MIN) else {
+        return Ok(());
+    };
+    let sinks = plan.graph.sinks();
+    let mut written = sinks.iter().filter_map(|(name, sink)| Some((name, sink.capabilities().folder?)));
+    let Some((sink, folder)) = written.find(|(_, folder)| !folders.may_outlive_job(folder)) else { return Ok(()) };
+    let message = format!(
+        "spec.storage.copies is {}, but sink `{sink}` writes to '{}', which is each worker's own, so no other can take it over",
+        file.copies,
+        folder.display()
+    );
+    let hint = "write to S3 or to a ReadWriteMany volume that spec.template mounts, or remove spec.storage.copies";
+    Err(Diagnostic::new(Code::NeedsOneWorker, message).hint(hint))
+}
+
+/// The warning for a job that asks for more copies than it has workers.
+pub(crate) fn too_many_copies(file: &JobFile) -> Option<Diagnostic> {
+    let (copies, workers) = (file.copies, file.replicas);
+    (copies > workers).then(|| {
+        let message =
+            format!("spec.storage.copies is {copies}, but spec.replicas is {workers}, and each worker keeps one copy at most");
+        Diagnostic::new(Code::InvalidConfig, message).hint("add workers, or lower spec.storage.copies")
+    })
 }
 
 /// The note for a job with `spec.storage` whose use of a database has changed since such jobs got checkpoints.

@@ -48,6 +48,8 @@ pub struct JobFile {
     pub max_parallelism: u32,
     /// The manifest's number of workers; 1 for bare SQL.
     pub(crate) replicas: usize,
+    /// `storage.copies`, which may exceed the number of workers; 1 for bare SQL.
+    pub(crate) copies: usize,
     /// False if `storage.checkpoints` turns them off.
     pub(crate) allows_checkpoints: bool,
     /// Whether `storage.checkpoints` is set.
@@ -112,6 +114,7 @@ impl JobFile {
             memory: None,
             max_parallelism,
             replicas: 1,
+            copies: 1,
             allows_checkpoints: true,
             chooses_checkpoints: false,
             folders: None,
@@ -156,6 +159,7 @@ impl JobFile {
         let spec = manifest.job.spec;
         let (folders, allows_checkpoints) = (Some(PodFolders::of(&spec)), spec.allows_checkpoints());
         let chooses_checkpoints = spec.storage.as_ref().is_some_and(|storage| storage.checkpoints.is_some());
+        let copies = spec.copies() as usize;
         let resources = spec.resources.unwrap_or_default();
         Ok(Self {
             folders,
@@ -171,6 +175,7 @@ impl JobFile {
             memory: resources.memory,
             max_parallelism: spec.max_parallelism,
             replicas: (spec.replicas as usize).max(1),
+            copies,
             allows_checkpoints,
             chooses_checkpoints,
         })

@@ -78,8 +78,8 @@ fn check_file(
     checkpoints::check_allowed(file, directory.as_deref()).map_err(|error| vec![problem(&error, None)])?;
     check_deployable(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
-    let warnings: Vec<_> =
-        of_checkpoints.into_iter().chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
+    let of_storage = of_checkpoints.into_iter().chain(checkpoints::too_many_copies(file));
+    let warnings: Vec<_> = of_storage.chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
     let mut reply = PlanCheckReply::new(true, env!("CARGO_PKG_VERSION"));
     reply.plan_hash = Some(plan_hash(&plan, file));
     reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
@@ -87,13 +87,16 @@ fn check_file(
     Ok(reply)
 }
 
-/// Fails if a table cannot work with the job's checkpoint directory, or its manifest lacks what serving needs.
+/// Fails if a table cannot work with the job's checkpoint directory or its copies, or its manifest lacks what serving needs.
 pub(crate) fn check_deployable(plan: &JobPlan, file: &JobFile, given: &Given) -> Result<(), Diagnostic> {
     let directory = checkpoints::directory(plan, file.replicas, file.has_checkpoint_volume());
     if file.folders.is_some() {
         ingest::check_plan(plan, file.serving.is_some(), directory.is_some() && file.has_checkpoint_volume())?;
         pod_memory::serving_bytes(file, pod_memory::budget_bytes(plan, file, None))?;
     }
+    checkpoints::check_copies(file, directory.as_deref())
+        .and_then(|()| checkpoints::check_takeover(plan, file))
+        .map_err(|error| given.secrets.redact_diagnostic(error))?;
     let Some(directory) = directory else { return Ok(()) };
     let checked = checkpoints::obstacle(plan).map_or_else(|| remote::check_sinks(&plan.graph, &directory), Err);
     checked.map_err(|error| given.secrets.redact_diagnostic(error))
@@ -311,6 +314,42 @@ mod tests {
         let success_files = "PARTITIONED BY (p) WITH (connector = 'filesystem', path = '/var/lib/tiderace/o', format = 'csv', \
                              'sink.partition-commit.policy.kind' = 'success-file')";
         assert_eq!(check(success_files, storage), (false, "TR-4005".to_owned()));
+    }
+
+    #[test]
+    fn copies_need_checkpoints_on_own_volumes_and_sinks_that_can_be_taken_over() {
+        let check = |replicas: u32, directory: &str, path: &str| {
+            let sql = format!(
+                "{SOURCE}CREATE TABLE o (a INT) WITH (connector = 'filesystem', path = '{path}', format = 'csv'); INSERT INTO o SELECT a FROM t;"
+            );
+            let pod = json!({
+                "volumes": [{"name": "out", "persistentVolumeClaim": {"claimName": "results"}}],
+                "containers": [{"name": "worker", "volumeMounts": [{"name": "out", "mountPath": "/out"}]}],
+            });
+            let spec = json!({
+                "replicas": replicas, "storage": {"size": "1Gi", "copies": 2}, "config": {"checkpoint.directory": directory},
+                "template": {"spec": pod},
+            });
+            let checked = check_request(&PlanCheckRequest::new(manifest(&sql, spec)));
+            let told = checked.errors.iter().chain(&checked.warnings).map(|one| format!("{} {}", one.code, one.message));
+            (checked.valid, told.collect::<Vec<_>>().join("\n"))
+        };
+        assert_eq!(check(3, "checkpoints", "/out/o"), (true, String::new()));
+        assert_eq!(check(2, "checkpoints", "/var/lib/tiderace/o"), (true, String::new()));
+        for (replicas, directory, path, is_valid, words) in [
+            (3, "s3://b/j", "/out/o", false, "TR-7002 spec.storage.copies is 2, but 'checkpoint.directory' is in S3"),
+            (3, "/out/c", "/out/o", false, "TR-7002 spec.storage.copies is 2, but 'checkpoint.directory' is '/out/c'"),
+            (3, "checkpoints", "/var/lib/tiderace/o", false, "TR-5004 spec.storage.copies is 2, but sink `o` writes to"),
+            (3, "checkpoints", "o", false, "which is each worker's own"),
+            (1, "checkpoints", "/out/o", true, "spec.storage.copies is 2, but spec.replicas is 1"),
+        ] {
+            let (valid, told) = check(replicas, directory, path);
+            assert!(valid == is_valid && told.contains(words), "{directory} {path}: {told}");
+        }
+        let mut file = JobFile::of_sql("a", "SELECT 1", 1);
+        assert!(checkpoints::check_copies(&file, None).is_ok());
+        file.copies = 2;
+        assert!(checkpoints::check_copies(&file, None).unwrap_err().message.contains("has no checkpoints"));
     }
 
     #[test]

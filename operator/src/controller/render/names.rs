@@ -215,6 +215,7 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
         let mut storage = Storage::new(smallest_size());
         storage.storage_class_name.clone_from(&wanted.storage_class_name);
         storage.checkpoints = wanted.checkpoints.filter(|is_on| !is_on);
+        storage.copies = wanted.copies.filter(|copies| *copies > 1);
         storage
     });
     worker.seccomp.clone_from(&spec.seccomp);
@@ -374,6 +375,7 @@ mod tests {
             json!({"state": "Suspended"}),
             json!({"storage": {"size": "2Gi"}}),
             json!({"storage": {"size": "1Gi", "retention": "Delete"}}),
+            json!({"storage": {"size": "1Gi", "copies": 1}}),
             json!({"upgrade": {"rollback": "Automatic"}}),
             json!({"restartPolicy": {"maxRestarts": 3}}),
             json!({"upgrade": {"mode": "Savepoint", "allowDroppedState": "orders-0123456789"}}),
@@ -396,6 +398,7 @@ mod tests {
             json!({"resources": {"cpu": "2"}}),
             json!({"maxParallelism": 8}),
             json!({"storage": {"size": "1Gi", "storageClassName": "fast"}}),
+            json!({"storage": {"size": "1Gi", "copies": 2}}),
             json!({"seccomp": {"localhostProfile": "p.json"}}),
             json!({"template": {"metadata": {"labels": {"a": "b"}}}}),
             json!({"sql": {"inline": "SELECT 1", "secretRefs": {"a": {"name": "n", "key": "k"}}}}),
