@@ -93,6 +93,25 @@ tests:
           - {labels: '{alertname="TideraceWorkerMissing", pod="lost-0"}', value: 1}
           - {labels: '{alertname="TideraceRaftNoLeader", pod="lost-0"}', value: 1}
           - {labels: '{alertname="TideraceWorkerMissing", pod="cut-0"}', value: 1}
+  - name: too few copies fire once for a job, and not during a repair, for one cut-off worker or for a finished job
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_copies{namespace="shop", pod="my-job-0"}', values: "1x30"}
+      - {series: 'tiderace_copies{namespace="shop", pod="my-job-1"}', values: "1x30"}
+      - {series: 'tiderace_copies_wanted{namespace="shop", pod="my-job-0"}', values: "2x30"}
+      - {series: 'tiderace_copies_wanted{namespace="shop", pod="my-job-1"}', values: "2x30"}
+      - {series: 'tiderace_copies{namespace="shop", pod="repairs-0"}', values: "2x15 1x6 2x8"}
+      - {series: 'tiderace_copies_wanted{namespace="shop", pod="repairs-0"}', values: "2x30"}
+      - {series: 'tiderace_copies{namespace="shop", pod="cut-0"}', values: "0x30"}
+      - {series: 'tiderace_copies{namespace="shop", pod="cut-1"}', values: "2x30"}
+      - {series: 'tiderace_copies_wanted{namespace="shop", pod="cut-0"}', values: "2x30"}
+      - {series: 'tiderace_copies{namespace="shop", pod="done-0"}', values: "1x30"}
+      - {series: 'tiderace_copies_wanted{namespace="shop", pod="done-0"}', values: "2x30"}
+      - {series: 'tiderace_job_state{namespace="shop", pod="done-0", state="Finished"}', values: "1x30"}
+    promql_expr_test:
+      - expr: count by (job_name) (ALERTS{alertname="TideraceTooFewCopies", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job_name="my-job"}', value: 1}]
   - name: a stalled job fires after a minute
     interval: 1m
     input_series:

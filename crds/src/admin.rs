@@ -63,6 +63,12 @@ pub const POD_NAME_VARIABLE: &str = "TIDERACE_POD_NAME";
 /// Environment variable with the pod's IP address. Set only for a job with several workers.
 pub const POD_IP_VARIABLE: &str = "TIDERACE_POD_IP";
 
+/// The name of the worker's node. Standbys are chosen on other nodes.
+pub const NODE_VARIABLE: &str = "TIDERACE_NODE";
+
+/// The zone of the worker's node; empty if it is unknown. Standbys are chosen in other zones, if there are any.
+pub const ZONE_VARIABLE: &str = "TIDERACE_ZONE";
+
 /// Environment variable with the collector for a worker's spans, `http://HOST:PORT`. Without it, none are sent.
 pub const OTLP_VARIABLE: &str = "TIDERACE_OTLP_ENDPOINT";
 

@@ -62,7 +62,7 @@ pub mod v1alpha1 {
     pub use crate::streaming_snapshot::{
         DeletionPolicy, SnapshotPhase, SnapshotSource, StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus,
     };
-    pub use crate::workers_status::{Checkpointed, MemberStatus, WorkersStatus};
+    pub use crate::workers_status::{Checkpointed, Discarded, MemberStatus, WorkersStatus};
 }
 
 pub use definition::{DEFINITION_BYTES_MAX, definitions, missing_fields, streaming_job_yaml, streaming_snapshot_yaml};

@@ -20,6 +20,10 @@ pub struct WorkersStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
 
+    /// On how many volumes the workers keep each one's state. Absent for a job without copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u32>,
+
     /// The workers of the current deploy epoch, by ordinal. Only for a job with several workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<MemberStatus>,
@@ -67,6 +71,27 @@ pub struct MemberStatus {
     /// When the worker became unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_since: Option<Time>,
+
+    /// The ordinals of the other workers that had a current copy of its state when rows last flowed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<u32>,
+
+    /// What the operator deletes because the worker's node or volume is lost. Set until the worker has taken its work back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discarded: Option<Discarded>,
+}
+
+/// The objects of a lost worker that are replaced.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Discarded {
+    /// UID of its pod.
+    pub pod_uid: String,
+
+    /// UID of its volume claim, unless another node can attach that volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim_uid: Option<String>,
 }
 
 /// Which checkpoints the job's volumes must hold.

@@ -9,6 +9,7 @@ spec:
   replicas: 3
   storage:
     size: 1Gi
+    copies: 2 # each worker's state is also on another's volume, so any one node may be lost
   upgrade:
     mode: Savepoint # a change that would drop state waits for consent
   config:

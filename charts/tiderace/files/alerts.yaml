@@ -169,8 +169,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} cannot reach another worker"
-          description: The job processes no rows until the missing worker returns, unless its checkpoints are in S3 and another takes over.
+          description: The job processes no rows until the missing worker returns, unless another takes over, from S3 or from a copy.
           runbook: The job's condition WorkerMissing names the worker; check its pod, its node and port 8444 between the pods.
+      - alert: TideraceTooFewCopies
+        # One alert for each job, by its best-informed worker: one that is cut off sees too few.
+        expr: >-
+          max by (namespace, job_name) (label_replace(tiderace_copies, "job_name", "$1", "pod", "(.*)-[0-9]+"))
+          < max by (namespace, job_name) (label_replace(tiderace_copies_wanted, "job_name", "$1", "pod", "(.*)-[0-9]+")
+          unless on (namespace, pod) tiderace_job_state{state=~"Finished|Stopped"} == 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.job_name }} has too few copies of its state"
+          description: "A worker's state is on only {{ $value }} volume(s), fewer than spec.storage.copies asks for."
+          runbook: The job's condition UnderReplicated names the worker; check for missing workers and full volumes.
       - alert: TideraceRaftNoLeader
         # As above, it is quiet while all absent workers are loading their state.
         expr: >-

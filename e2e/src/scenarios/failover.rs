@@ -1,8 +1,9 @@
-//! With checkpoints in S3, two of three workers take over from the third, and hand its part back.
+//! With checkpoints in S3 or with copies, two of three workers take over from the third, and hand its part back.
 
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -61,6 +62,89 @@ pub async fn lost_worker_fails_over(ns: Namespace) -> Result<()> {
     delete(&job).await
 }
 
+/// Gives each worker a node of its own, so that the loss of one leaves a majority.
+fn apart(job: Value) -> Value {
+    let workers = json!({"matchLabels": {"app.kubernetes.io/component": "worker"}});
+    let rule = json!([{"labelSelector": workers, "topologyKey": "kubernetes.io/hostname"}]);
+    with(job, "/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution", rule)
+}
+
+async fn pod(job: &Job, name: &str) -> Result<Pod> {
+    job.pods().await?.into_iter().find(|pod| pod.name_any() == name).with_context(|| format!("{name} is missing"))
+}
+
+/// Waits until the status and the metrics of the pod `witness` say that every worker's state has two copies.
+async fn until_copied(job: &Job, witness: &str) -> Result<()> {
+    until("every state has two copies", RECOVERY, async || {
+        let (pod, job) = (pod(job, witness).await?, job.get().await?);
+        let copies = (metric(&pod, "tiderace_copies").await?, metric(&pod, "tiderace_copies_wanted").await?);
+        ensure!(copies == (2.0, 2.0), "{witness} reports {copies:?}");
+        let workers = &job["status"]["workers"];
+        ensure!((0..3).all(|n| workers["members"][n]["standbys"][0].is_u64()), "the status has {workers}");
+        ensure!(condition(&job, "UnderReplicated").is_none(), "the status has UnderReplicated");
+        Ok(())
+    })
+    .await
+}
+
+/// Without S3: the node of worker 0 is lost, and the operator replaces its volume. Then the node of another worker is drained.
+pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
+    const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+    let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
+    let load = Load::start()?;
+    let job = start(&ns, with(apart(totals("", None)), "/storage/copies", json!(2))).await?;
+    until_copied(&job, "totals-1").await?;
+    let get_volume = ["-n", ns.name(), "get", "pvc", "work-totals-0", "-o", "jsonpath={.spec.volumeName}"];
+    let (node, volume) = (node_of(&pod(&job, "totals-0").await?)?, cluster.kubectl(&get_volume).await?.trim().to_owned());
+
+    cluster.run(&["node", "kill", &node]).await?;
+    let outcome = async {
+        taken_over(&job, "totals-0").await?;
+        until_copied(&job, "totals-1").await?;
+        // Otherwise the operator would wait five minutes for the node.
+        cluster.kubectl(&["taint", "node", &node, &format!("{OUT_OF_SERVICE}:NoExecute")]).await?;
+        until("the operator has deleted the volume", RECOVERY, async || {
+            let found = cluster.kubectl(&["get", "pv", &volume, "--ignore-not-found", "-o", "name"]).await?;
+            ensure!(found.trim().is_empty(), "{volume} is still there");
+            Ok(())
+        })
+        .await?;
+        ns.event("totals", &["WorkerReplaced"], "work-totals-0").await
+    }
+    .await;
+    cluster.run(&["node", "start", &node]).await?;
+    // This fails if the taint was never set, and `outcome` then says why.
+    let untainted = cluster.kubectl(&["taint", "node", &node, &format!("{OUT_OF_SERVICE}-")]).await;
+    until_schedulable(cluster, &node).await?;
+    outcome?;
+    untainted?;
+    handed_back(&job).await?;
+    flows(&job, "totals-0").await?;
+    until_copied(&job, "totals-0").await?;
+
+    let node = node_of(&pod(&job, "totals-1").await?)?;
+    let outcome = async {
+        cluster.kubectl(&["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s"]).await?;
+        taken_over(&job, "totals-1").await?;
+        until_copied(&job, "totals-0").await?;
+        job.patch(json!({"resources": {"memory": "600Mi"}})).await?;
+        job.until("holds the change back", RECOVERY, |job| {
+            condition(job, "Ready").filter(|ready| ready.reason == "WorkerUnavailable").map(drop).context("not yet")
+        })
+        .await?;
+        flows(&job, "totals-0").await?;
+        ensure!(job.get().await?["status"]["epoch"] == 1, "the job was restarted");
+        Ok(())
+    }
+    .await;
+    cluster.kubectl(&["uncordon", &node]).await?;
+    outcome?;
+    settled(&job, "Checkpoint").await?;
+    until_copied(&job, "totals-1").await?;
+    check(load, &servers).await?;
+    delete(&job).await
+}
+
 /// A job that keeps the totals in the table `sums` of [`SCHEMA`].
 fn to_postgres() -> Value {
     let sql = format!(
@@ -71,14 +155,7 @@ fn to_postgres() -> Value {
          INSERT INTO sums SELECT customer, count(*), sum(id) FROM orders GROUP BY customer;",
         tables()
     );
-    // Cutting off one node must leave a majority.
-    let workers = json!({"matchLabels": {"app.kubernetes.io/component": "worker"}});
-    let apart = json!([{"labelSelector": workers, "topologyKey": "kubernetes.io/hostname"}]);
-    let job = with(
-        under_load(&sql, Some("isolated")),
-        "/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution",
-        apart,
-    );
+    let job = apart(under_load(&sql, Some("isolated")));
     // Kubernetes would otherwise evict the pod, and end its process as soon as the node is back.
     let stays = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]);
     with(job, "/template/spec/tolerations", stays)
@@ -119,8 +196,7 @@ pub async fn isolated_worker_fails_over(ns: Namespace) -> Result<()> {
     servers.run("postgres sql", SCHEMA).await?;
     let load = Load::start()?;
     let job = start(&ns, to_postgres()).await?;
-    let pod = job.pods().await?.into_iter().find(|pod| pod.name_any() == "totals-0").context("the pod is missing")?;
-    let node = node_of(&pod)?;
+    let node = node_of(&pod(&job, "totals-0").await?)?;
 
     cluster.run(&["node", "partition", &node]).await?;
     let outcome = async {

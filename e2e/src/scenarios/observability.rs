@@ -20,8 +20,10 @@ const PORT: u16 = 29091;
 
 /// Error metrics that a healthy cluster may lack: a labelled counter appears only after its first increment.
 const SHOWN_AFTER_AN_ERROR: [&str; 1] = ["tiderace_operator_reconcile_errors_total"];
-/// Metrics of connectors that this scenario doesn't use. They must be in the generated reference instead.
-const OF_OTHER_CONNECTORS: [&str; 4] = [
+/// Metrics of connectors and features that this scenario doesn't use. They must be in the generated reference instead.
+const OF_OTHER_JOBS: [&str; 6] = [
+    "tiderace_copies",
+    "tiderace_copies_wanted",
     "tiderace_connector_behind_records",
     "tiderace_connector_waiting",
     "tiderace_slot_retained_bytes",
@@ -203,7 +205,7 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
     for (what, expression) in &expressions {
         ask(&format!("/api/v1/query?query={}", encoded(expression))).await.with_context(|| format!("{what}: {expression}"))?;
         for metric in metrics_in(expression)? {
-            let is_documented = OF_OTHER_CONNECTORS.contains(&metric.as_str()) && reference.contains(&format!("`{metric}`"));
+            let is_documented = OF_OTHER_JOBS.contains(&metric.as_str()) && reference.contains(&format!("`{metric}`"));
             let may_lack = SHOWN_AFTER_AN_ERROR.iter().chain(&OF_AUTOSCALED_JOBS).any(|name| *name == metric);
             if names.get(&metric).is_none() && !may_lack && !is_documented {
                 missing.push(format!("{metric} ({what})"));

@@ -128,7 +128,7 @@ pub const RIGHTS: &[Right] = &[
     right(Scope::Jobs, "events.k8s.io", "events", &["create", "patch"], "events"),
     right(Scope::Jobs, "", "events", &["get", "list", "create", "patch"], "diagnosing pending pods"),
     right(Scope::Cluster, "storage.k8s.io", "storageclasses", &["get"], "checking that a job's StorageClass exists"),
-    right(Scope::Cluster, "", "nodes", &["get", "list"], "checking that an updated worker can be scheduled"),
+    right(Scope::Cluster, "", "nodes", &["get", "list"], "checking that an updated worker can be scheduled; finding lost nodes"),
     right(Scope::Cluster, "", "persistentvolumes", &["get"], "the node affinity of a job's volume"),
     right(Scope::Cluster, "apiextensions.k8s.io", "customresourcedefinitions", &["get"], "checking that the CRDs are up to date"),
     right(

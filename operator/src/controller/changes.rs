@@ -1,6 +1,6 @@
 //! Reads and writes what a change needs beside the job's own objects: snapshots, and the pods and claims of the previous state.
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::Api;
 use tiderace_crds::admin::v1::StartOrder;
 use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus, UpgradeMode};
@@ -101,6 +101,11 @@ impl Context {
             StateAction::DeleteClaim { name, uid } => {
                 let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
                 gone(claims.delete(name, &only(uid)).await.map(drop)).or_else(at(format!("deleting the volume claim {name}")))
+            }
+            StateAction::ForceDeletePod { name, uid } => {
+                let pods = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
+                gone(pods.delete(name, &only(uid).grace_period(0)).await.map(drop))
+                    .or_else(at(format!("deleting the pod {name}")))
             }
         }
     }

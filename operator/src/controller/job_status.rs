@@ -9,14 +9,14 @@ use tiderace_crds::v1alpha1::{OperationKind, OrderStage, OutcomeKind, Phase, Ste
 
 use crate::controller::cache::{JobKey, StoredStatus};
 use crate::controller::context::Context;
-use crate::controller::decide::{Job, Reason, SNAPSHOT_FAILING, STATE_DROPPED, WORKER_MISSING};
+use crate::controller::decide::{Job, Reason, SNAPSHOT_FAILING, STATE_DROPPED, UNDER_REPLICATED, WORKER_MISSING};
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::render::RENDERER_VERSION;
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 13] = [
+const CONDITIONS: [&str; 14] = [
     "Ready",
     "Stalled",
     "Reconciling",
@@ -24,6 +24,7 @@ const CONDITIONS: [&str; 13] = [
     "PlanValid",
     "Warning",
     WORKER_MISSING,
+    UNDER_REPLICATED,
     STATE_DROPPED,
     SNAPSHOT_FAILING,
     Notice::WATERMARK_HELD,

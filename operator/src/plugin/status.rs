@@ -337,7 +337,7 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
     }
 }
 
-/// The Raft group of several workers.
+/// The Raft group of several workers, and the copies of their state.
 fn group_lines(tree: &mut Tree, facts: &Facts) {
     let newest = |name: &str| facts.pods.iter().filter_map(|pod| pod.metric(name)).reduce(f64::max);
     if newest("tiderace_workers").is_some_and(|workers| workers > 1.0) {
@@ -345,6 +345,23 @@ fn group_lines(tree: &mut Tree, facts: &Facts) {
         let (term, run) = (newest("tiderace_raft_term").unwrap_or(0.0), newest("tiderace_run").unwrap_or(0.0));
         tree.line(1, &format!("Raft  {leader}, term {term}, run {run}"));
     }
+    // A worker that is cut off sees fewer copies than there are.
+    let (Some(wanted), Some(fewest)) = (newest("tiderace_copies_wanted"), newest("tiderace_copies")) else { return };
+    tree.line(1, &format!("Copies  {fewest} of {wanted}"));
+    for pod in &facts.pods {
+        let name = pod.pod.name_any();
+        if let Some(standbys) = standbys(&facts.job, &name) {
+            tree.line(2, &format!("{name}  standbys: {standbys}"));
+        }
+    }
+}
+
+/// The pods that have a copy of a pod's state, as the operator last saw them; `None` for a job without copies.
+pub(crate) fn standbys(job: &StreamingJob, pod: &str) -> Option<String> {
+    let (name, workers) = (job.name_any(), &job.status.as_ref()?.workers);
+    let member = workers.members.get(names::ordinal(&name, pod)? as usize).filter(|_| workers.copies.is_some())?;
+    let pods: Vec<String> = member.standbys.iter().map(|ordinal| names::pod(&name, *ordinal)).collect();
+    Some(if pods.is_empty() { "none".to_owned() } else { pods.join(",") })
 }
 
 /// The job's last checkpoint, what it resumed from, and the advised size.

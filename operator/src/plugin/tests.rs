@@ -420,6 +420,30 @@ async fn status_and_top_show_the_leader_and_each_workers_share() {
 }
 
 #[tokio::test]
+async fn status_and_top_show_copies_and_standbys() {
+    let (session, _) = mock::session(|call, before| {
+        let (code, body) = three_workers(call, before)?;
+        if call.path.contains("/proxy/metrics") {
+            let fewest = if call.path.contains("orders-2") { 0 } else { 1 };
+            return Some((code, format!("{body}tiderace_copies_wanted 2\ntiderace_copies {fewest}\n")));
+        }
+        if !call.path.contains("/streamingjobs/orders") {
+            return Some((code, body));
+        }
+        let mut job: Value = serde_json::from_str(&body).unwrap();
+        job["status"]["workers"] = json!({"copies": 2, "members": [{"standbys": [1]}, {}, {"standbys": [0, 1]}]});
+        Some((code, job.to_string()))
+    });
+    let (_, text) = command(&session, &["status", "orders"]).await;
+    for line in ["Copies  1 of 2", "orders-0  standbys: orders-1", "orders-1  standbys: none"] {
+        assert!(text.contains(line), "{line} is not in\n{text}");
+    }
+    let (_, text) = command(&session, &["top", "orders"]).await;
+    let last: Vec<&str> = text.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+    assert_eq!(last, ["STANDBYS", "orders-1", "none", "orders-0,orders-1"], "{text}");
+}
+
+#[tokio::test]
 async fn logs_cover_all_pods_that_have_one() {
     let (session, _) = mock::session(three_workers);
     let (outcome, text) = command(&session, &["logs", "orders"]).await;

@@ -50,6 +50,9 @@ async fn measure(session: &Session, arguments: &TopArgs) -> anyhow::Result<Strin
     if all.len() == 1 {
         return Ok("no workers found\n".to_owned());
     }
+    if all.iter().any(|row| row.len() > head.len()) {
+        all[0].push("STANDBYS".to_owned());
+    }
     Ok(table(&all))
 }
 
@@ -75,7 +78,8 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
         };
         let amount = |metric| second.sum(metric).unwrap_or(0.0);
         let lag = second.max_with("tiderace_lag_seconds", "kind", "source");
-        rows.push(vec![
+        let standbys = status::standbys(job, &name);
+        let row = [
             name,
             short(rate("tiderace_rows_in_total")),
             short(rate("tiderace_rows_out_total")),
@@ -86,7 +90,8 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
             role.to_owned(),
             count("tiderace_worker_vnodes"),
             count("tiderace_source_partitions"),
-        ]);
+        ];
+        rows.push(row.into_iter().chain(standbys).collect());
     }
     rows
 }

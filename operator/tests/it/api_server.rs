@@ -381,6 +381,9 @@ impl State {
                     Some("Foreground") => Propagation::Foreground,
                     _ => Propagation::Background,
                 };
+                if options["gracePeriodSeconds"] == 0 {
+                    self.remove(&key(name));
+                }
                 self.delete(&key(name), propagation);
                 (200, json!({"apiVersion": "v1", "kind": "Status", "status": "Success", "code": 200}))
             }

@@ -8,6 +8,7 @@ mod certificates;
 mod changes;
 mod connectors;
 mod controllers;
+mod copies;
 mod deletion;
 mod election;
 mod failures;

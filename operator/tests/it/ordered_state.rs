@@ -155,6 +155,14 @@ impl OrderedState {
         Ok(Start { lineage, from, restores })
     }
 
+    /// Fills the only empty volume from the copies on the others.
+    pub fn fetch_missing_part(&mut self, volumes: &[String]) {
+        let (full, empty): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| self.stored.contains_key(*volume));
+        if let ([full, ..], [empty]) = (&full[..], &empty[..]) {
+            self.stored.insert((*empty).clone(), self.stored[*full].clone());
+        }
+    }
+
     /// Writes a checkpoint to the volumes of the workers.
     pub fn commit(&mut self, start: &Start, statements: &str, volumes: &[String]) {
         self.versions += 1;

@@ -17,7 +17,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StartOrder, StatusReply, StopRequest};
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice, StopMode, WorkerState};
-use tiderace_crds::v1alpha1::{Manifest, Rows};
+use tiderace_crds::v1alpha1::{Manifest, Rows, StreamingJobSpec};
 use tiderace_operator::certificates::Contents;
 use tiderace_operator::worker_client::{self, Call, CallError, Progress, Target};
 
@@ -62,6 +62,8 @@ pub struct Process {
     name: String,
     /// How many workers its job has.
     workers: usize,
+    /// On how many volumes each one's state is.
+    copies: usize,
     is_old: bool,
     /// Its termination message if it fails.
     cause: &'static str,
@@ -123,6 +125,8 @@ pub struct Workers {
     /// The termination message with which every new worker fails.
     pub fail_with: Option<&'static str>,
     pub ordered: OrderedState,
+    /// Whether workers that should have standbys have none.
+    pub lacks_copies: bool,
     /// A pod that is still fetching its state. It has not joined the others, which miss it.
     pub fetching: Option<usize>,
     /// The percentage of their time that they work, if they serve metrics.
@@ -176,15 +180,15 @@ pub fn check(state: &mut State, pod: &Value) -> PlanCheckReply {
     let previous = volume.and_then(|volume| state.objects.get(&key(revision_of(volume).as_str()?))).map(stored_statements);
     if !pod["spec"]["containers"][0]["image"].as_str().unwrap().starts_with("old") {
         state.workers.ordered.compare(&mut reply, &statements, previous.as_deref());
-        reply.has_checkpoints = (!allows_checkpoints(state, pod)).then_some(false);
+        reply.has_checkpoints = (!spec_of(state, pod).allows_checkpoints()).then_some(false);
     }
     reply
 }
 
-fn allows_checkpoints(state: &State, pod: &Value) -> bool {
+fn spec_of(state: &State, pod: &Value) -> StreamingJobSpec {
     let name = pod["spec"]["volumes"].as_array().unwrap().iter().find_map(|v| revision_of(v).as_str()).unwrap();
     let map = &state.objects[&("configmaps".into(), pod["metadata"]["namespace"].as_str().unwrap().into(), name.into())];
-    Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap().job.spec.allows_checkpoints()
+    Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap().job.spec
 }
 
 fn stored_statements(map: &Value) -> String {
@@ -217,7 +221,7 @@ impl Process {
             job_uid: variable(pod, "TIDERACE_JOB_UID").filter(|_| !is_old).map(ToOwned::to_owned),
             state: WorkerState::Running,
             statements: statements_of(state, pod),
-            volume: claim.filter(|_| allows_checkpoints(state, pod)),
+            volume: claim.filter(|_| spec_of(state, pod).allows_checkpoints()),
             certificates: (contents(state, &secret), now),
             secret,
             address: state.workers.next_address(),
@@ -229,6 +233,7 @@ impl Process {
             token: 0,
             name: pod["metadata"]["name"].as_str().unwrap().to_owned(),
             workers: workers_of(pod),
+            copies: workers_of(pod).min(spec_of(state, pod).copies() as usize),
             is_old,
             cause: "TR-2002: division by zero",
             order: order_of(pod).filter(|_| state.workers.ordered.is_on && !is_old),
@@ -295,7 +300,8 @@ impl Workers {
     /// The lost workers whose work the first survivor does.
     fn hosted(&self, process: &Process) -> Vec<usize> {
         let up: Vec<usize> = self.group(&process.job).iter().map(|uid| self.processes[uid].ordinal()).collect();
-        let can_host = self.ordered.is_shared && process.start.is_some() && up.len() * 2 > process.workers;
+        let can_host =
+            (self.ordered.is_shared || process.copies > 1) && process.start.is_some() && up.len() * 2 > process.workers;
         (0..process.workers).filter(|ordinal| can_host && !up.contains(ordinal)).collect()
     }
 
@@ -305,6 +311,9 @@ impl Workers {
         let (workers, statements, group) = (process.workers, process.statements.clone(), self.group(&process.job));
         let is_up = |count: usize| (0..count).all(|n| group.get(n).is_some_and(|uid| self.processes[uid].ordinal() == n));
         let volumes: Vec<String> = group.iter().filter_map(|uid| self.processes[uid].volume.clone()).collect();
+        if process.copies > 1 && is_up(workers) {
+            self.ordered.fetch_missing_part(&volumes);
+        }
         let pods = if self.ordered.is_done(&order, &volumes) { workers } else { workers.max(order.previous_workers as usize) };
         let loaded = group.iter().take(workers).map(|uid| self.processes[uid].start.clone()).collect::<Option<Vec<_>>>();
         let start = match loaded.and_then(|starts| starts.into_iter().next()) {
@@ -618,6 +627,21 @@ impl Workers {
         reply.checkpoint_format = reply.checkpoints_completed.filter(|count| *count > 0).map(|_| 3);
         let host = self.group(&process.job).first().map_or(0, |uid| self.processes[uid].ordinal());
         reply.cluster = serde_json::from_value(view(host, &self.hosted(process))).unwrap();
+        if process.copies > 1 {
+            reply.cluster = serde_json::from_value(self.view_with_copies(process, host)).unwrap();
+        }
+    }
+
+    /// Each state's standbys are the first other workers that are up.
+    fn view_with_copies(&self, process: &Process, host: usize) -> Value {
+        let (up, hosted) = (self.group(&process.job), self.hosted(process));
+        let peer = |ordinal: usize| {
+            let host = hosted.contains(&ordinal).then_some(host);
+            let others = up.iter().map(|uid| self.processes[uid].ordinal()).filter(|other| *other != host.unwrap_or(ordinal));
+            let standbys: Vec<usize> = others.take(if self.lacks_copies { 0 } else { process.copies - 1 }).collect();
+            json!({"ordinal": ordinal, "hostedBy": host, "missingSinceMs": host.map(|_| 0), "standbys": standbys})
+        };
+        json!({"ordinal": process.ordinal(), "copies": process.copies, "workers": (0..process.workers).map(peer).collect::<Vec<_>>()})
     }
 }
 

@@ -118,8 +118,8 @@ impl Action {
     }
 }
 
-/// One thing to do for the job's state. These never stop a worker, so they need no operation: `status.state.order` or the job's
-/// deletion is their write-ahead record.
+/// One thing to do for the job's state. These never stop a worker, so they need no operation: `status.state.order`, a member's
+/// `discarded` or the job's deletion is their write-ahead record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateAction {
     /// Creates the StreamingSnapshot of the pin with the same name, which holds the state of `revision`.
@@ -132,8 +132,10 @@ pub enum StateAction {
     EndRestore,
     /// Writes the StatefulSet of the running epoch without its donors, and with what is left of its order.
     SettleSet { seen: String },
-    /// Deletes the claim of a worker that the job no longer has.
+    /// Deletes the claim of a worker that the job no longer has, or whose volume is lost.
     DeleteClaim { name: String, uid: String },
+    /// Removes the pod of a hosted worker from a lost node, which will never confirm its end.
+    ForceDeletePod { name: String, uid: String },
 }
 
 /// A Kubernetes Event of the job.

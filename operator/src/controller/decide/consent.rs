@@ -75,12 +75,29 @@ impl Pass<'_> {
         self.unavailable_worker().map_or(Verdict::Valid { revision, image }, Verdict::Missing)
     }
 
-    /// Why no change can begin, if a survivor does the work of a pod that cannot be stopped.
+    /// Why no change can begin while survivors do the work of lost workers.
     pub(super) fn unavailable_worker(&self) -> Option<Reason> {
-        let pod = self.stuck_pod()?;
-        let message = format!(
-            "the change waits for the pod {pod}, whose node is unreachable or drained: recover, uncordon or delete the node"
-        );
+        self.wait_for_workers("change")
+    }
+
+    /// Why a restart that is due has to wait. Like a change, it would stop a job that runs, and could not start it again.
+    pub(super) fn held_restart(&self) -> Option<Reason> {
+        let is_due = self.is_restart_requested() || self.is_restart_ordered() || self.pods().any(|pod| pod.has_stale_secrets);
+        let runs = self.status.operation.is_none() && self.status.outcome.is_none();
+        self.wait_for_workers("restart").filter(|_| is_due && runs)
+    }
+
+    fn wait_for_workers(&self, what: &str) -> Option<Reason> {
+        let message = match self.stuck_pod() {
+            Some(pod) => format!(
+                "the {what} waits for the pod {pod}, whose node is unreachable or drained: recover, uncordon or delete the node"
+            ),
+            // A start makes up for only one volume that is empty or outdated.
+            None if self.keeps_copies() && self.hosts.len() > 1 => {
+                format!("the {what} waits until at most one worker is missing; the condition WorkerMissing names them")
+            }
+            None => return None,
+        };
         Some(Reason::new("WorkerUnavailable", message))
     }
 
@@ -158,6 +175,10 @@ impl Pass<'_> {
 
     /// What a change that could begin is waiting for.
     pub(super) fn change_waits_for(&self) -> Option<String> {
+        // The return to an earlier size needs no check, and so has not been held back yet.
+        if let Some(problem) = self.unavailable_worker() {
+            return Some(problem.message);
+        }
         let since = find(&self.before.conditions, "Reconciling").map_or(self.now, |since| since.last_transition_time.0);
         let waits = self.observed.change.snapshots.is_copying && self.is_serving() && self.now.duration_since(since) <= COPY_WAIT;
         waits.then(|| format!("the change waits up to {} s for a snapshot that is being copied", COPY_WAIT.as_secs()))

@@ -122,6 +122,10 @@ pub struct PodFacts {
     pub warnings: Vec<Reason>,
     /// Whether a Secret has changed since it started, and the job asks for a restart then.
     pub has_stale_secrets: bool,
+    /// The node that it is scheduled on.
+    pub node: Option<String>,
+    /// Why that node counts as lost for good. Looked up only while a survivor hosts its worker from a copy.
+    pub lost_node: Option<String>,
 }
 
 impl PodFacts {
@@ -155,6 +159,8 @@ pub struct ClaimFacts {
     pub problem: Option<String>,
     /// Why its data will be gone once no pod has it mounted.
     pub loss: Option<Reason>,
+    /// Why no pod will mount it again. Looked up only while a survivor hosts its worker from a copy.
+    pub stranded: Option<String>,
 }
 
 impl ClaimFacts {

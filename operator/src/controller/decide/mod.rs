@@ -14,6 +14,7 @@ mod action;
 mod conditions;
 mod connectors;
 mod consent;
+mod copies;
 mod facts;
 mod final_snapshot;
 mod finish;
@@ -45,6 +46,7 @@ pub use action::{Action, Decision, Event, StateAction};
 pub(crate) use conditions::{Wanted as WantedCondition, transition};
 pub use conditions::{find, is_true};
 pub(crate) use consent::losses_text;
+pub(crate) use copies::{SINGLE_COPY, UNDER_REPLICATED, keeps_copies};
 pub use facts::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, Worker};
 pub(crate) use final_snapshot::final_snapshot_name;
 pub use order::ChangeFacts;
@@ -52,7 +54,7 @@ pub(crate) use order::{
     accepted_image, allows_dropping, awaits_snapshot, has_checkpoint, pod_count, start_order, state_owner, upgrade_mode,
     wants_restore,
 };
-pub(crate) use replies::{Replies, combine};
+pub(crate) use replies::{Replies, combine, hosts};
 pub(crate) use resumed::{SNAPSHOT_FAILED, SNAPSHOT_FAILING, STATE_DROPPED};
 use verdict::Verdict;
 pub(crate) use verdict::checked_plan;
@@ -94,7 +96,7 @@ pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: 
         job,
         observed,
         reported: observed.worker.status(),
-        hosts: replies::hosts(&observed.replies),
+        hosts: hosts(&observed.replies),
         now,
         before: status,
         status: status.clone(),
@@ -152,6 +154,7 @@ impl Pass<'_> {
         self.note_count();
         self.record_progress();
         self.count_failures();
+        self.note_copies();
         self.note_state();
         self.note_checkpoint();
         self.ignore_needless_fresh_start();
@@ -168,6 +171,7 @@ impl Pass<'_> {
         } else {
             self.consider(&verdict);
         }
+        self.replace_lost_worker();
         self.tend_change();
         self.resize_volumes();
         self.update_marker();
@@ -339,7 +343,7 @@ impl Pass<'_> {
         if self.is_state_lost() && self.wants_fresh_start() && !is_up {
             return self.begin_fresh_start(verdict);
         }
-        if self.job.restart_nonce.is_some() && self.job.restart_nonce != self.status.restart_nonce {
+        if self.is_restart_requested() && self.held_restart().is_none() {
             self.accept_claims();
             return self.begin_again("a restart was requested", verdict);
         }
@@ -371,10 +375,11 @@ impl Pass<'_> {
             self.roll_back(&why);
             return self.advance(verdict);
         }
-        if self.is_restart_ordered() {
+        let may_restart = self.held_restart().is_none();
+        if may_restart && self.is_restart_ordered() {
             return self.begin_again("requested by kubectl rollout restart", verdict);
         }
-        if self.pods().any(|pod| pod.has_stale_secrets) {
+        if may_restart && self.pods().any(|pod| pod.has_stale_secrets) {
             return self.begin_again("a Secret changed", verdict);
         }
         let failure = match self.pod() {
@@ -430,6 +435,7 @@ impl Pass<'_> {
             || self.awaits_checkpoint()
             || self.awaits_change()
             || !self.hosts.is_empty()
+            || self.awaits_copies()
             || (self.has_several() && !self.is_serving())
             || !self.observed.warnings.is_empty();
         self.only_polls = !waits && self.requeue_ms == poll_ms;

@@ -9,7 +9,7 @@ use tiderace_crds::admin::v1::StatusReply;
 pub(crate) type Replies = BTreeMap<u32, Result<StatusReply, String>>;
 
 /// By the ordinal of a lost worker, the running worker that says it does that one's work.
-pub(super) fn hosts(replies: &Replies) -> BTreeMap<u32, u32> {
+pub(crate) fn hosts(replies: &Replies) -> BTreeMap<u32, u32> {
     let running = replies.iter().filter_map(|(ordinal, reply)| Some((*ordinal, reply.as_ref().ok()?)));
     let views = running.filter(|(_, reply)| reply.state == WorkerState::Running);
     let peers = views.flat_map(|(host, reply)| reply.cluster.iter().flat_map(|view| &view.workers).map(move |peer| (host, peer)));

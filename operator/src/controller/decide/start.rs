@@ -95,6 +95,11 @@ impl Pass<'_> {
         self.advance(&Verdict::Idle);
     }
 
+    /// Whether the restart annotation has a new value.
+    pub(super) fn is_restart_requested(&self) -> bool {
+        self.job.restart_nonce.is_some() && self.job.restart_nonce != self.status.restart_nonce
+    }
+
     /// Whether `kubectl rollout restart` was called since the pod was created. Our StatefulSet never replaces pods by itself.
     pub(super) fn is_restart_ordered(&self) -> bool {
         let order = self.observed.set.as_ref().and_then(|set| set.restarted_at.as_ref());

@@ -2,7 +2,7 @@
 //!
 //! The status records the checkpoint, and a ConfigMap passes that on to the workers, which fail with TR-5003 if their volumes
 //! lack it. A replaced claim may have been restored from a backup, so the workers judge it. Those of version 0.1 cannot, and
-//! for them a replaced claim counts as lost.
+//! for them a replaced claim counts as lost. Workers with copies also judge a deleted claim, as they may have its state.
 
 use tiderace_crds::FRESH_START_ANNOTATION;
 use tiderace_crds::admin::v1::StatePolicy;
@@ -84,7 +84,8 @@ impl Pass<'_> {
         let uids = record.map_or(&[][..], |record| &record.claim_uids);
         let changed: Vec<u32> =
             (0..).zip(uids).filter(|(n, uid)| self.claim(*n).is_none_or(|claim| claim.uid != **uid)).map(|(n, _)| n).collect();
-        if changed.iter().any(|ordinal| self.claim(*ordinal).is_none()) {
+        let deleted = changed.iter().filter(|ordinal| self.claim(**ordinal).is_none()).count();
+        if deleted > 0 && (!self.keeps_copies() || deleted == uids.len()) {
             return Some((changed, "deleted".to_owned()));
         }
         if !changed.is_empty() && record.is_some_and(|record| !record.verified_by_workers) {
@@ -113,8 +114,9 @@ impl Pass<'_> {
         } else {
             (format!("volume claim {}", claims.join(", ")), "volume")
         };
+        let copies = if self.keeps_copies() { ", and no copy is left" } else { "" };
         let message = format!(
-            "the job is stopped because its checkpoint is lost: the {what} was {how}. Restore the {it} and run \
+            "the job is stopped because its checkpoint is lost: the {what} was {how}{copies}. Restore the {it} and run \
              `kubectl tiderace restart {name}`, or name a snapshot in spec.restoreFrom. Or start with empty state: `kubectl tiderace restart {name} --fresh` (the \
              annotation {FRESH_START_ANNOTATION}) deletes all volumes of the job; input is then read again, so output repeats"
         );

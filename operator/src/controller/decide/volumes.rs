@@ -51,6 +51,7 @@ impl Pass<'_> {
     /// Reports the claims whose data only a running pod still holds on to.
     pub(super) fn endangered_volumes(&self) -> impl Iterator<Item = Reason> {
         let holds_state = self.pods().filter(|pod| pod.is_running && !self.has_shared_checkpoints());
+        let holds_state = holds_state.filter(|pod| self.standbys(self.ordinal(pod)).is_empty() && !self.is_hosted(pod));
         holds_state.filter_map(|pod| self.claim(self.ordinal(pod))?.loss.clone())
     }
 

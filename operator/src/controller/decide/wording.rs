@@ -177,6 +177,7 @@ impl Pass<'_> {
             wanted.push(Wanted { kind: "Warning", status: "True", reason: first.reason, message });
         }
         wanted.extend(self.report_workers());
+        wanted.extend(self.report_copies());
         wanted.extend(self.state_conditions());
         wanted.extend(self.notices());
         self.status.phase = Some(phase);
@@ -197,6 +198,8 @@ impl Pass<'_> {
         warnings.extend(self.larger_volume());
         warnings.extend(self.state_warnings());
         warnings.extend(self.unreachable_worker());
+        warnings.extend(self.held_restart());
+        warnings.extend(self.crowded_node());
         warnings
     }
 

@@ -68,13 +68,18 @@ impl Pass<'_> {
         self.hosts.contains_key(&self.ordinal(pod))
     }
 
-    /// A pod on a lost or drained node, without which the job runs. A new epoch could not begin without it.
-    pub(super) fn stuck_pod(&self) -> Option<&str> {
-        let is_lost = |pod: &&PodFacts| {
-            let is_unschedulable = pod.problem.as_ref().is_some_and(|problem| problem.reason == "PodUnschedulable");
-            pod.is_deleting || is_unschedulable || (pod.is_running && self.reply(self.ordinal(pod)).is_none())
+    /// The pod of a hosted worker that a new epoch would wait for, as it cannot be stopped or finds no place to run. One that only
+    /// fails is not among them: a change may be the cure.
+    pub(super) fn stuck_pod(&self) -> Option<String> {
+        let is_stuck = |ordinal: &u32| {
+            let Some(pod) = self.observed.pods.iter().find(|pod| self.ordinal(pod) == *ordinal) else { return true };
+            let has_no_place = match &pod.problem {
+                Some(problem) => matches!(problem.reason, "PodUnschedulable" | "VolumeNotBound" | "VolumeNotMounted"),
+                None => !pod.is_running && pod.restarts == 0 && pod.last_end.is_none(),
+            };
+            pod.is_deleting || has_no_place || (pod.is_running && self.reply(*ordinal).is_none())
         };
-        self.observed.pods.iter().filter(|pod| self.is_hosted(pod)).find(is_lost).map(|pod| pod.name.as_str())
+        self.hosts.keys().copied().find(is_stuck).map(|ordinal| names::pod(&self.job.name, ordinal))
     }
 
     fn are_pods_ready(&self) -> bool {
@@ -102,7 +107,7 @@ impl Pass<'_> {
             let ordinal = self.ordinal(pod);
             let at = ordinal as usize;
             let mut member = self.status.workers.members[at].clone();
-            if member.claim_uid.is_none() {
+            if member.claim_uid.is_none() || self.keeps_copies() {
                 member.claim_uid = self.claim(ordinal).map(|claim| claim.uid.clone());
             }
             if member.pod_uid.as_ref() != Some(&pod.uid) {
@@ -169,9 +174,9 @@ impl Pass<'_> {
     }
 
     /// A claim that was replaced during this epoch. Its worker may have forgotten its Raft vote, so it cannot rejoin the group.
-    /// With checkpoints in an object store it can: the bucket fences what the vote would have.
+    /// With checkpoints in an object store or with copies it can: it comes back as a new member.
     pub(super) fn replaced_claim(&self) -> Option<&ClaimFacts> {
-        if self.has_shared_checkpoints() {
+        if self.has_shared_checkpoints() || self.keeps_copies() {
             return None;
         }
         (0..).zip(&self.status.workers.members).find_map(|(ordinal, member)| {
@@ -270,6 +275,7 @@ impl Pass<'_> {
         let mut missing = Vec::new();
         for (ordinal, at) in (0..).zip(0..self.status.workers.members.len()) {
             let absence = self.absence(ordinal).filter(|_| is_expected && !self.is_on_its_way(ordinal));
+            let hint = self.replacement_hint(ordinal);
             let member = &mut self.status.workers.members[at];
             let Some((why, since)) = absence else {
                 member.missing_since = None;
@@ -278,7 +284,7 @@ impl Pass<'_> {
             let since = member.missing_since.get_or_insert(Time(since.map_or(self.now, |since| since.min(self.now))));
             let pod = names::pod(&self.job.name, ordinal);
             let host = self.hosts.get(&ordinal).map(|host| format!(", and worker {host} does its work")).unwrap_or_default();
-            missing.push(format!("worker {ordinal} (pod {pod}) has been missing since {:.0}: {why}{host}", since.0));
+            missing.push(format!("worker {ordinal} (pod {pod}) has been missing since {:.0}: {why}{host}{hint}", since.0));
         }
         (!missing.is_empty()).then(|| Wanted {
             kind: WORKER_MISSING,

@@ -1,6 +1,7 @@
 //! Reads all that `decide` needs to know of one job. It writes nothing.
 
 pub mod drift;
+mod lost_nodes;
 mod object_facts;
 pub(crate) mod pod_changes;
 pub mod pod_facts;
@@ -24,8 +25,8 @@ use crate::controller::autoscale;
 use crate::controller::cache::StatementsVersion;
 use crate::controller::context::Context;
 use crate::controller::decide::{
-    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, combine, pod_count, wants_restore,
-    worker_count,
+    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, combine, keeps_copies, pod_count,
+    wants_restore, worker_count,
 };
 use crate::controller::execute::ExecuteError;
 use crate::controller::execute::apply::label_of;
@@ -241,7 +242,7 @@ impl Context {
             // With checkpoints in an object store, a lost volume costs nothing.
             let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
             let claims = if is_shared { &[] } else { claims.as_slice() };
-            if is_due && let Some(problem) = self.obstacle(job, &input, &own, claims).await? {
+            if is_due && let Some(problem) = self.obstacle(job, status, &input, &own, claims).await? {
                 // Don't stop the running worker for one that can't start.
                 target = Target::Missing(problem);
             }
@@ -290,6 +291,7 @@ impl Context {
             serving: serving.status.take(),
             token: self.leadership.token(),
         };
+        self.find_lost_nodes(job, status, &mut observed).await;
         observed.change = self.observe_change(job, status, &observed, template_order).await?;
         Ok(Observation {
             observed,
@@ -511,6 +513,7 @@ impl Context {
     async fn obstacle(
         &self,
         job: &Job,
+        status: &StreamingJobStatus,
         input: &TemplateInput<'_>,
         running: &[&Pod],
         claims: &[ClaimFacts],
@@ -519,8 +522,16 @@ impl Context {
             let ordinal = names::ordinal_of_claim(&job.name, &claim.name);
             running.iter().any(|pod| names::ordinal(&job.name, &pod.name_any()) == ordinal)
         };
-        if let Some(loss) = claims.iter().filter(is_mounted).find_map(|claim| claim.loss.clone()) {
-            let message = format!("{}. The job is not restarted until its pod is deleted", loss.message);
+        if let Some((claim, loss)) = claims.iter().filter(is_mounted).find_map(|claim| Some((claim, claim.loss.as_ref()?))) {
+            let message = if keeps_copies(&status.workers) {
+                format!(
+                    "the job is not restarted while the volume claim {} is deleted or lost: delete it and its pod, and the worker \
+                     fetches its state from the others",
+                    claim.name
+                )
+            } else {
+                format!("{}. The job is not restarted until its pod is deleted", loss.message)
+            };
             return Ok(Some(Reason::new(loss.reason, message)));
         }
         if let Some(problem) = self.missing_for_template(job).await? {

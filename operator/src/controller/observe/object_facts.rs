@@ -64,6 +64,7 @@ pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) 
         capacity_bytes: bytes(status.and_then(|s| s.capacity.as_ref()).and_then(|c| c.get("storage"))),
         problem,
         loss: loss(claim),
+        stranded: None,
     })
 }
 

@@ -46,6 +46,8 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
         address: status.and_then(|s| s.pod_ip.clone()),
         warnings: if is_only_worker_ready(pod) { unready_parts(pod) } else { Vec::new() },
         has_stale_secrets: false,
+        node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+        lost_node: None,
     }
 }
 

@@ -133,8 +133,12 @@ impl Context {
     /// The nodes that a worker's volume is tied to: a disk of one node, or of a zone.
     async fn nodes_of_volume(&self, input: &TemplateInput<'_>, ordinal: u32) -> Option<NodeSelector> {
         input.spec.storage.as_ref()?;
-        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), input.namespace);
-        let claim = claims.get_opt(&names::claim(input.job, ordinal)).await.ok()??;
+        self.nodes_of_claim(input.namespace, &names::claim(input.job, ordinal)).await
+    }
+
+    /// The nodes that the volume of a claim is tied to, if it is, and the operator may read it.
+    pub(crate) async fn nodes_of_claim(&self, namespace: &str, name: &str) -> Option<NodeSelector> {
+        let claim = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), namespace).get_opt(name).await.ok()??;
         let volume = Api::<PersistentVolume>::all(self.client.clone()).get_opt(&claim.spec?.volume_name?).await.ok()??;
         volume.spec?.node_affinity?.required
     }

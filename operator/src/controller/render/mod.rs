@@ -27,6 +27,7 @@ use tiderace_crds::admin::v1::StartOrder;
 use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT, PEER_PORT};
 use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, StreamingJobStatus};
 
+use crate::controller::decide::{SINGLE_COPY, UNDER_REPLICATED, find, keeps_copies};
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
@@ -163,10 +164,10 @@ impl TemplateInput<'_> {
     /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
     pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, status: &StreamingJobStatus) -> Vec<Value> {
         let (mut objects, workers) = (self.settings(wanted), &status.workers);
-        if waits_for_a_node(status)
+        if let Some(unavailable) = exceptional_budget(status)
             && let Some(budget) = objects.iter_mut().find(|object| object["kind"] == "PodDisruptionBudget")
         {
-            budget["spec"]["maxUnavailable"] = json!("100%");
+            budget["spec"]["maxUnavailable"] = unavailable;
             *budget = self.finish(budget.take());
         }
         if wanted.has_final_snapshot() {
@@ -394,6 +395,16 @@ fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>
         object["metadata"][field][key] = json!(value);
     }
     object
+}
+
+/// The `maxUnavailable` of a job's disruption budget, if it is not the usual one.
+fn exceptional_budget(status: &StreamingJobStatus) -> Option<Value> {
+    if keeps_copies(&status.workers) {
+        // A drained node is often deleted next, and must not take the last copy of some state with it.
+        let is_single = find(&status.conditions, UNDER_REPLICATED).is_some_and(|condition| condition.reason == SINGLE_COPY);
+        return is_single.then(|| json!(0));
+    }
+    waits_for_a_node(status).then(|| json!("100%"))
 }
 
 /// Whether a job of several workers stands still until one of them is scheduled. It then has no availability to protect, and the

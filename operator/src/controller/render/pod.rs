@@ -6,9 +6,9 @@
 use serde_json::{Value, json};
 use tiderace_crds::admin::v1::StartOrder;
 use tiderace_crds::admin::{
-    ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, OTLP_ATTRIBUTES_VARIABLE,
-    OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE,
-    SECRETS_DIRECTORY, START_VARIABLE, TLS_DIRECTORY, WORK_DIRECTORY,
+    ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, NODE_VARIABLE,
+    OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY,
+    PREVIOUS_PLAN_VERSION_VARIABLE, SECRETS_DIRECTORY, START_VARIABLE, TLS_DIRECTORY, WORK_DIRECTORY, ZONE_VARIABLE,
 };
 use tiderace_crds::v1alpha1::StreamingJobSpec;
 
@@ -156,6 +156,9 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     if spec.replicas > 1 || start.order.is_some_and(|order| order.previous_workers > 1) {
         add_peers(&mut base, plan, version);
     }
+    if spec.copies() > 1 {
+        add_placement(&mut base, plan.job);
+    }
     if spec.serving.is_some() {
         super::serving::add_to_pod(&mut base, plan.job);
     }
@@ -228,10 +231,25 @@ fn job_volume(plan: &TemplateInput<'_>, version: u32) -> Value {
     json!({"name": "job", "projected": {"sources": [{"configMap": manifest}, {"configMap": marker}]}})
 }
 
+/// A variable with the value of a field of the pod.
+fn field(name: &str, path: &str) -> Value {
+    json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}})
+}
+
+/// Keeps workers with copies apart, and tells them where they are, so that they choose standbys elsewhere.
+fn add_placement(template: &mut Value, job: &str) {
+    let environment = &mut template["spec"]["containers"][0]["env"];
+    push(environment, field(NODE_VARIABLE, "spec.nodeName"));
+    // Kubernetes copies this label from the node since 1.35. Before that the variable is empty.
+    push(environment, field(ZONE_VARIABLE, "metadata.labels['topology.kubernetes.io/zone']"));
+    // A spread constraint alone is often outweighed by a node with more room, and a local volume makes that choice last.
+    let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": names::selector(job)}});
+    template["spec"]["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+        json!([{"weight": 100, "podAffinityTerm": term}]);
+}
+
 /// Adds what several workers need to find and reach each other.
 fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
-    let field =
-        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}});
     let peer_port = plan.spec.peer_port.unwrap_or(PEER_PORT);
     let peers = format!("{}-{{ordinal}}.{}.{}.svc:{peer_port}", plan.job, names::headless_service(plan.job), plan.namespace);
     let container = &mut template["spec"]["containers"][0];

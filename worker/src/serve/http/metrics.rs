@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
-use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_engine::error::Code;
 use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 use tiderace_runner::group::Group;
@@ -109,6 +109,8 @@ metrics! {
     WORKERS = Gauge "tiderace_workers" [] "The number of workers of the job.";
     WORKERS_MISSING = Gauge "tiderace_workers_missing" [] "Other workers that this one cannot reach or refuses.";
     HOSTED_WORKERS = Gauge "tiderace_hosted_workers" [] "Lost workers whose cores this worker runs in their place.";
+    COPIES_WANTED = Gauge "tiderace_copies_wanted" [] "On how many volumes each worker's state should be: `spec.storage.copies`, and at most the number of workers. Absent without copies.";
+    COPIES = Gauge "tiderace_copies" [] "The fewest current copies of any worker's state, counting that of the worker that runs it. Absent without copies.";
     VNODES = Gauge "tiderace_worker_vnodes" [] "State partitions (vnodes) that this worker's cores own.";
     RUN = Gauge "tiderace_run" [] "The number of the current or last run. It grows each time the workers start or resume.";
     RUNS_INTERRUPTED = Counter "tiderace_runs_interrupted_total" [] "Runs that ended because another worker failed, shut down or was unreachable.";
@@ -274,7 +276,9 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
         checkpoints(page, host, interval, &moment.tally)?;
     }
     if let Some(group) = host.group() {
-        raft(page, group, moment.planned.as_ref().map_or(1, |planned| planned.cores))?;
+        let cores = moment.planned.as_ref().map_or(1, |planned| planned.cores);
+        raft(page, group, cores)?;
+        copies(page, &crate::serve::peers::cluster_status(group, cores))?;
     }
     if let Some(progress) = &moment.tally.progress {
         nodes(page, progress, moment.planned.as_ref())?;
@@ -293,6 +297,11 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
         page.set(QUEUE_BUDGET, &[&core.to_string()], queue.budget_bytes as f64)?;
     }
     Ok(())
+}
+
+fn copies(page: &Page, cluster: &ClusterStatus) -> prometheus::Result<()> {
+    let Some(fewest) = cluster.fewest_copies() else { return Ok(()) };
+    page.set_all(&[(COPIES_WANTED, cluster.copies.into()), (COPIES, fewest.into())])
 }
 
 fn serving(page: &Page, host: &Host) -> prometheus::Result<()> {
@@ -488,6 +497,28 @@ mod tests {
         ];
         let text = page.text().unwrap();
         assert_eq!(text.lines().filter(|line| !line.starts_with('#') && line.contains('{')).collect::<Vec<_>>(), wanted);
+    }
+
+    #[test]
+    fn the_state_with_the_fewest_copies_counts() {
+        use serde_json::json;
+        let shown = |wanted: u32, last: serde_json::Value| {
+            let workers = json!([{"ordinal": 0, "standbys": [1, 2]}, {"ordinal": 1, "standbys": [0, 2]}, last]);
+            let page = Page::new().unwrap();
+            copies(&page, &serde_json::from_value(json!({"copies": wanted, "workers": workers})).unwrap()).unwrap();
+            page.text().unwrap().lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join(", ")
+        };
+        for (last, fewest) in [
+            (json!({"ordinal": 2, "standbys": [0, 1]}), 3),
+            (json!({"ordinal": 2}), 1),
+            (json!({"ordinal": 2, "standbys": [0, 1], "missingSinceMs": 5}), 2),
+            (json!({"ordinal": 2, "standbys": [0, 1], "missingSinceMs": 5, "hostedBy": 0}), 2),
+            (json!({"ordinal": 2, "standbys": [1], "missingSinceMs": 5, "hostedBy": 0}), 2),
+            (json!({"ordinal": 2, "missingSinceMs": 5}), 0),
+        ] {
+            assert_eq!(shown(3, last), format!("tiderace_copies {fewest}, tiderace_copies_wanted 3"));
+        }
+        assert_eq!(shown(0, json!({"ordinal": 2})), "");
     }
 
     #[test]
