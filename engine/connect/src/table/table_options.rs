@@ -10,6 +10,8 @@ use tiderace_base::closest::closest;
 
 /// What to do with rows that can't be used.
 pub const ON_ERROR: &str = "on_error";
+/// Whether each change of the table comes once, and each delete after its insert.
+pub const CHANGELOG_COMPLETE: &str = "scan.changelog.complete";
 /// How long a silent split holds the watermark back.
 pub const IDLE_TIMEOUT: &str = "scan.watermark.idle-timeout";
 /// The tables that wait for each other.
@@ -22,6 +24,9 @@ pub const TABLE_OPTIONS: &[OptionSpec] = &[
     OptionSpec::new("connector", OptionType::Text).required().doc("The connector that reads or writes the table."),
     OptionSpec::new(ON_ERROR, OptionType::Text)
         .doc("How to handle bad rows of this table: `fail`, `skip` or `dead_letter(table)`. Default: the job's setting."),
+    OptionSpec::new(CHANGELOG_COMPLETE, OptionType::Bool).default("false").doc(
+        "Whether each change of a changelog comes once, and each delete has the whole row of an earlier insert. The job then keeps no rows to check that.",
+    ),
 ];
 
 /// The option of a table whose connector takes a format.

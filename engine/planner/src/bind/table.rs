@@ -48,6 +48,8 @@ pub(crate) struct PlannedTable {
     pub alignment: Alignment,
     /// `table.exec.source.cdc-events-duplicate`, if it is set.
     pub changes_repeat: Option<bool>,
+    /// `scan.changelog.complete`.
+    pub is_complete: bool,
 }
 
 /// The `scan.watermark.*` options.
@@ -181,7 +183,9 @@ impl PlannedTable {
             Some(_) => Alignment::read(&def.options).map_err(|e| in_table(e, &def.name, span))?,
             None => Alignment::default(),
         };
-        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: None })
+        let is_complete = def.options.bool(table_options::CHANGELOG_COMPLETE).map_err(|e| in_table(e, &def.name, span))?;
+        let is_complete = is_complete.unwrap_or(false);
+        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: None, is_complete })
     }
 }
 

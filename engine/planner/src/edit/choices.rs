@@ -8,8 +8,14 @@ use crate::job::JobPlan;
 use crate::job::planner::Inherited;
 use crate::stream::aggregate::group::{groupings, split_distincts};
 
-/// The choices with which the operators of `plan` would fit their partners; `None` if it has made them already.
-pub(super) fn inherited(plan: &JobPlan, old: &Outline<'_>) -> Option<Inherited> {
+/// The choices with which `plan` would have the operators of `old`; `None` if it has made them already.
+pub(super) fn of_shape(plan: &JobPlan, old: &JobPlan) -> Option<Inherited> {
+    let has_prefilters = plan.prefilters.iter().all(|(table, own)| old.prefilters.get(table).is_none_or(|stored| stored == own));
+    (!has_prefilters).then(|| Inherited { prefilters: old.prefilters.clone(), ..Inherited::default() })
+}
+
+/// `shape`, and the choices with which the operators of `plan` would fit their partners; `None` if it has made them already.
+pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) -> Option<Inherited> {
     let (new, partners) = pair(plan, old);
     let partner = |node: usize| match partners.get(&node)? {
         Partner::Own(from) | Partner::Shared(from) => Some(*from),
@@ -33,9 +39,5 @@ pub(super) fn inherited(plan: &JobPlan, old: &Outline<'_>) -> Option<Inherited> 
         (!order.is_sorted()).then_some((at, order))
     };
     let join_keys: BTreeMap<_, _> = plan.stream.joins().into_iter().enumerate().filter_map(key_order).collect();
-    (split_distincts != planned || !join_keys.is_empty()).then(|| Inherited {
-        split_distincts,
-        join_keys,
-        ..Inherited::default()
-    })
+    (split_distincts != planned || !join_keys.is_empty()).then_some(Inherited { split_distincts, join_keys, ..shape })
 }

@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, FieldRef};
 
 use super::flow::{Flow, clock_columns, conditions};
 use super::sources;
-use super::term::{Column, Scope, digest, joined, literal_text, name, quoted, type_suffix, type_text, value_text};
+use super::term::{Column, Scope, joined, literal_text, name, quoted, type_suffix, type_text, value_text};
 use crate::catalog::ColumnSource;
 use crate::job::JobPlan;
 use crate::operators::PORT_MAIN;
@@ -27,6 +27,7 @@ use crate::operators::time_join::{AsOfPlan, Condition, IntervalPlan, JoinInput, 
 use crate::operators::window::{WindowPlan, WindowSource};
 use crate::runtime::graph::{SinkSpec, SourceSpec};
 use crate::stream::op::{AsOfOp, GroupOp, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
+use crate::stream::phrase::digest;
 use crate::stream::plan::StreamNode;
 use crate::stream::properties::ChangeKind;
 use crate::time::WatermarkSpec;

@@ -17,8 +17,9 @@ use crate::runtime::restore::Origin;
 use crate::state::{ColumnMap, Fit, InputEdit};
 use crate::stream::op::StreamOp;
 
-const UNDO_CHECK: &str = "this operator keeps a changelog's rows to find deletes of unknown ones. If you changed 'consistency' or \
-                          'plan.version', set it back; otherwise run the new SQL as a second job with its own checkpoint directory";
+const UNDO_CHECK: &str = "this operator keeps a changelog's rows to find deletes of unknown ones. It has only those that passed the old filters. \
+                          If you changed 'consistency' or 'plan.version', set it back; \
+                          otherwise run the new SQL as a second job with its own checkpoint directory";
 
 const NAME_STATEMENTS: &str =
     "edit one of them at a time, or first give each statement a name, as in SELECT /*+ UID('totals') */ …";
@@ -82,8 +83,9 @@ impl Comparison<'_> {
             return Err("the columns of its key have another order".into());
         }
         let (mut decision, mut maps) = (Decision::unchanged(before.node), Vec::new());
+        let is_narrowed = self.is_narrowed(entry);
         for (input, (was, is)) in old.inputs.iter().zip(&new.inputs).enumerate() {
-            self.check_rows(was, is)?;
+            self.check_rows(if is_narrowed { is } else { was }, is)?;
             let mut map = by_lineage(old, new, input);
             if new.keys[input].iter().any(|key| map.sources[*key].is_none()) {
                 return Err("its key has another type".into());
@@ -134,7 +136,7 @@ impl Comparison<'_> {
         }
         decision.is_filtered = edit.inputs.iter().any(|map| map.filter.is_some());
         let mut inputs = old.inputs.iter().zip(&new.inputs).zip(&edit.inputs);
-        if inputs.any(|((was, is), map)| was.rows() != is.rows() && map.filter.is_none()) {
+        if !is_narrowed && inputs.any(|((was, is), map)| was.rows() != is.rows() && map.filter.is_none()) {
             if new.class == Class::Rows {
                 decision.add(
                     Verdict::Partial,
@@ -157,6 +159,16 @@ impl Comparison<'_> {
             self.origins[entry.node] = Origin::Converted(before.node, edit);
         }
         Ok(decision)
+    }
+
+    /// Whether it checks a changelog, and now gets only a part of the rows that it got. Its readers ignore the others.
+    fn is_narrowed(&self, entry: &Entry) -> bool {
+        let is_check = matches!(self.new.node(entry.node).op, StreamOp::KnownRows { .. } | StreamOp::RestoreMetadata { .. });
+        let narrows = |source: &usize| {
+            let [old, new] = [self.old, self.new].map(|outline| outline.job.prefilters.get(&self.new.node(*source).name));
+            old.zip(new).is_some_and(|(old, new)| new.narrows(old))
+        };
+        is_check && entry.descriptor.inputs[0].origins.iter().any(narrows)
     }
 
     /// Every retraction must match a row that its reader holds, and no row may arrive twice.

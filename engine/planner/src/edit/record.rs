@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::outline::Outline;
 use super::redact::{Redacted, redact};
-use super::term::digest;
 use crate::connect::Secrets;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::job::JobPlan;
@@ -15,6 +14,8 @@ use crate::settings::edition::Edition;
 use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
+use crate::stream::io::prefilter::Prefilter;
+use crate::stream::phrase::digest;
 use crate::user_functions::modules::Modules;
 
 /// Raised when older builds would misread a record. They ignore new fields.
@@ -45,6 +46,9 @@ pub(super) struct JobRecord {
     /// For each join whose keys have another order than in the SQL, by its position among the joins: that order.
     #[serde(default)]
     join_keys: BTreeMap<usize, Vec<usize>>,
+    /// Which rows of a changelog are stored, by table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    prefilters: BTreeMap<String, Prefilter>,
     /// The columns of sink nodes that may be NULL although no live row has NULL there.
     padded_columns: BTreeMap<usize, BTreeSet<usize>>,
     /// The number of nodes of the plan.
@@ -96,6 +100,7 @@ impl JobRecord {
             collects_results: planner.collect_results,
             split_distincts: split_distincts(&job.stream),
             join_keys: job.join_keys.clone(),
+            prefilters: job.prefilters.clone(),
             padded_columns: job.padded_columns.clone(),
             nodes: job.stream.nodes.len(),
             operators: operators.collect(),
@@ -142,6 +147,7 @@ impl JobRecord {
         Inherited {
             split_distincts: self.split_distincts.clone(),
             join_keys: self.join_keys.clone(),
+            prefilters: self.prefilters.clone(),
             padded_columns: self.padded_columns.clone(),
         }
     }

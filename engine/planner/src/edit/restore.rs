@@ -176,10 +176,12 @@ impl Planner {
         old: &Outline<'_>,
         facts: &Stored,
     ) -> Result<(JobPlan, Outcome), Diagnostics> {
-        if let Some(inherited) = choices::inherited(&plan, old) {
-            let mut planner = self.clone();
-            planner.inherited = inherited;
-            plan = planner.plan(sql)?;
+        let shape = choices::of_shape(&plan, old.job);
+        if let Some(shape) = &shape {
+            plan = self.plan_with(sql, shape.clone())?;
+        }
+        if let Some(inherited) = choices::of_operators(&plan, old, shape.unwrap_or_default()) {
+            plan = self.plan_with(sql, inherited)?;
         }
         let mut outcome = compare(old, &plan, facts);
         if outcome.verdicts.iter().all(|one| one.verdict == Verdict::Keep) && plan.stream == old.job.stream {

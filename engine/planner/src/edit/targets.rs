@@ -7,10 +7,11 @@ use super::descriptor::Class;
 use super::outline::{Entry, Outline};
 use super::sinks::{is_upserted, retracts};
 use super::sources::edit_rules;
-use super::term::{digest, joined, quoted};
+use super::term::{joined, quoted};
 use crate::connect::OptionEffect;
 use crate::job::JobPlan;
 use crate::runtime::graph::Role;
+use crate::stream::phrase::digest;
 
 /// How many targets that it no longer writes a job remembers.
 const FORMER_MAX: usize = 256;

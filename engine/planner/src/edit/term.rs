@@ -17,7 +17,6 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_plan::PhysicalExpr;
 use tiderace_base::types::time_digits;
-use twox_hash::XxHash3_64;
 
 use crate::bind::large::stepwise::steps_of;
 use crate::compile::concat_limit::ConcatLimit;
@@ -26,6 +25,7 @@ use crate::compile::true_if_error::TrueIfError;
 use crate::functions::{CheckedCall, stored_parameters, with_rounded_json};
 use crate::optimize::checked_expressions::compiled_body;
 use crate::stream::io::declared_length;
+use crate::stream::phrase::digest;
 use crate::user_functions::call::{Implementation, UserCall};
 use crate::workarounds::checked_negative::CheckedNegative;
 use crate::workarounds::decimal_range::DecimalRange;
@@ -38,10 +38,6 @@ const IDENTITIES: &[&str] = &["asked", "not_null", "pinned", "shield", "whole"];
 
 pub(super) type Term = Rc<str>;
 pub(super) type Physical = Arc<dyn PhysicalExpr>;
-
-pub(super) fn digest(text: &str) -> String {
-    format!("{:016x}", XxHash3_64::oneshot(text.as_bytes()))
-}
 
 pub(super) fn term(text: String) -> Term {
     if text.len() <= TERM_BYTES_MAX { text.into() } else { format!("#{}", digest(&text)).into() }

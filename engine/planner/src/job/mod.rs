@@ -29,6 +29,7 @@ use crate::runtime::graph::Graph;
 use crate::settings::Settings;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanRule;
+use crate::stream::io::prefilter::Prefilter;
 use crate::stream::plan::StreamNode;
 use crate::stream::plan::StreamPlan;
 use crate::user_functions::modules::Modules;
@@ -82,6 +83,8 @@ pub struct JobPlan {
     pub(crate) incomplete: BTreeMap<usize, i64>,
     /// The joins whose keys have another order than in the SQL.
     pub(crate) join_keys: BTreeMap<usize, Vec<usize>>,
+    /// Which rows it keeps of each changelog that it checks.
+    pub(crate) prefilters: BTreeMap<String, Prefilter>,
     /// See [`Self::allow_nulls`].
     pub(crate) padded_columns: BTreeMap<usize, BTreeSet<usize>>,
 }

@@ -12,6 +12,7 @@ use crate::runtime::panicked;
 use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
+use crate::stream::io::prefilter::Prefilter;
 use crate::stream::program::{Program, WrapSource};
 use crate::user_functions::Provided;
 use crate::user_functions::modules::Modules;
@@ -46,6 +47,8 @@ pub(crate) struct Inherited {
     pub split_distincts: BTreeMap<usize, bool>,
     /// The order of a join's keys, by its position among the joins.
     pub join_keys: BTreeMap<usize, Vec<usize>>,
+    /// Which rows of a changelog are stored, by table.
+    pub prefilters: BTreeMap<String, Prefilter>,
     /// See [`JobPlan::allow_nulls`].
     pub padded_columns: BTreeMap<usize, BTreeSet<usize>>,
 }
@@ -157,6 +160,10 @@ impl Planner {
     /// Like [`plan`](Self::plan), and also returns the plan of each query after each pass, as far as planning got.
     pub fn plan_traced(&self, sql: &str) -> (Result<JobPlan, Diagnostics>, String) {
         self.plan_for(self.own_program(), sql, true)
+    }
+
+    pub(crate) fn plan_with(&self, sql: &str, inherited: Inherited) -> Result<JobPlan, Diagnostics> {
+        Self { inherited, ..self.clone() }.plan(sql)
     }
 
     pub(super) fn own_program(&self) -> Option<&dyn Program> {

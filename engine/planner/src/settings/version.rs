@@ -97,6 +97,8 @@ pub enum PlanRule {
     RepeatedChanges,
     /// Order the upserts of a key by their timestamps if they are in several partitions.
     MovedKeys,
+    /// Filter a changelog before its rows are kept to find deletes of unknown ones.
+    FilteredChangelogs,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -142,6 +144,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("independent-subqueries", 3, "compute a correlated subquery without a copy of the subqueries before it"),
     ("repeated-changes", 3, "count a change once that Debezium repeats"),
     ("moved-keys", 3, "order the upserts of a key by their timestamps if they are in several partitions"),
+    ("filtered-changelogs", 3, "keep only the rows of a changelog that pass its readers' filters"),
 ];
 
 /// The setting that selects a version.

@@ -10,6 +10,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::emission::Emission;
 use super::io::changelog::Changelogs;
+use super::io::prefilter;
 use super::io::source::{self, Tables};
 use super::join::{self, ttl};
 use super::program::Program;
@@ -280,6 +281,9 @@ impl<'t> Builder<'t> {
                 row_times::project(self, input, projection)
             }
             LogicalPlan::Filter(filter) => {
+                if let Some(stream) = prefilter::filtered_scan(self, filter)? {
+                    return Ok(stream);
+                }
                 let input = self.build(&filter.input, emission)?;
                 let predicate = join::partial_functions::under_own_policy(self, &input, &filter.predicate)?;
                 temporal_filter::filter(self, input, &predicate)
@@ -365,7 +369,7 @@ impl<'t> Builder<'t> {
         Ok(())
     }
 
-    fn source(&mut self, name: &str) -> Result<Stream> {
+    pub(crate) fn source(&mut self, name: &str) -> Result<Stream> {
         if let Some(stream) = self.tables.built.get(name) {
             return Ok(stream.clone());
         }

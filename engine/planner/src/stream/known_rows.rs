@@ -49,5 +49,6 @@ fn has_foreign_deletes(builder: &Builder<'_>, node: NodeId) -> bool {
         OnRetraction::Forwards | OnRetraction::ForwardsUnchecked => node.changes == ChangeKind::Retract,
         OnRetraction::Forgets | OnRetraction::Keeps => false,
     };
-    builder.plan.upstream(node, passes_deletes).any(|node| node.inputs.is_empty())
+    let is_complete = |source: &StreamNode| builder.tables.planned.get(&source.name).is_some_and(|table| table.is_complete);
+    builder.plan.upstream(node, passes_deletes).any(|node| node.inputs.is_empty() && !is_complete(node))
 }

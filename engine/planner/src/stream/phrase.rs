@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use twox_hash::XxHash3_64;
+
 /// Displays its current wording.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Phrase {
@@ -50,4 +52,9 @@ impl fmt::Display for Phrase {
 pub(crate) fn size(bytes: usize) -> String {
     let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
     unit.map_or_else(|| format!("{bytes} bytes"), |(bits, unit)| format!("{} {unit}", bytes >> bits))
+}
+
+/// Stands for a text that is too long or too sensitive to be stored.
+pub(crate) fn digest(text: &str) -> String {
+    format!("{:016x}", XxHash3_64::oneshot(text.as_bytes()))
 }

@@ -1,5 +1,6 @@
 //! Changing tables from their sources to keyed targets.
 
+mod filtered;
 mod keyed_sinks;
 mod sources;
 mod target;

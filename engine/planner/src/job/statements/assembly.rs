@@ -25,6 +25,7 @@ use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::empty_totals;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
+use crate::stream::io::prefilter::Prefilter;
 use crate::stream::io::sink::Target;
 use crate::stream::io::source::Tables;
 use crate::stream::op::StreamOp;
@@ -44,6 +45,7 @@ pub(crate) struct Assembled {
     /// Bare queries so far.
     pub queries: usize,
     pub notes: Vec<Diagnostic>,
+    pub prefilters: BTreeMap<String, Prefilter>,
 }
 
 impl ScriptPlanner<'_> {
@@ -155,6 +157,7 @@ impl ScriptPlanner<'_> {
         builder.phases = self.settings.phases;
         builder.split_distincts.clone_from(&self.options.inherited.split_distincts);
         builder.join_keys.clone_from(&self.options.inherited.join_keys);
+        builder.changelogs.prefilters.stored.clone_from(&self.options.inherited.prefilters);
         builder.lengths = self.settings.lengths;
         outputs.iter().filter(|output| output.emit.late_data_to.is_some()).for_each(|output| builder.late.want(&output.plan));
         self.survey(&mut builder, outputs);
@@ -219,6 +222,7 @@ impl ScriptPlanner<'_> {
         }
         done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
         done.plan = builder.plan;
+        done.prefilters = builder.changelogs.prefilters.chosen;
         done.notes = builder.notes.into_inner();
         done.notes.dedup();
         Ok(done)
@@ -260,7 +264,7 @@ fn how_to_bound(operator: &StreamOp) -> &'static str {
             "add window_end to PARTITION BY, or set a state TTL"
         }
         StreamOp::KnownRows { .. } => {
-            "the job keeps a changelog's rows to find deletes of unknown ones: aggregate it by a window"
+            "the job keeps a changelog's rows to find deletes of unknown ones: aggregate it by a window, or give it 'scan.changelog.complete' = 'true'"
         }
         _ => "bound it with a window, an interval or a state TTL",
     }

@@ -563,6 +563,7 @@ impl ScriptPlanner<'_> {
                     uids,
                     incomplete: BTreeMap::new(),
                     join_keys: self.options.inherited.join_keys.clone(),
+                    prefilters: done.prefilters,
                     padded_columns: BTreeMap::new(),
                 })
             }

@@ -53,6 +53,9 @@ impl ScriptPlanner<'_> {
             let lateness_us = Emission::from_clause(&output.emit).map_or(0, |emission| emission.lateness_us);
             changelogs.lateness_us = changelogs.lateness_us.max(lateness_us);
             changelogs.readers.add(&output.plan, reader, name);
+            if self.settings.projects_sources {
+                changelogs.prefilters.add(&output.plan);
+            }
         }
     }
 

@@ -6,10 +6,11 @@ use datafusion::logical_expr::LogicalPlan;
 use tiderace_base::key::KeyCodec;
 
 use super::keyed_sink::Insert;
+use super::prefilter::{self, Narrowed, Prefilters};
 use super::readers::{Reader, Readers};
 use crate::bind::table::PlannedTable;
 use crate::catalog::{ColumnSource, TableDef};
-use crate::error::Code;
+use crate::error::{Code, Result};
 use crate::expr::clock;
 use crate::ids::NodeId;
 use crate::optimize::usage::{ColumnUsage, TableUsage};
@@ -39,6 +40,7 @@ const MIDSTREAM_MODES: &[&str] = &["latest-offset", "committed-offset", "timesta
 #[derive(Default)]
 pub(crate) struct Changelogs {
     pub readers: Readers,
+    pub prefilters: Prefilters,
     /// The longest `ALLOW LATENESS` of its statements.
     pub lateness_us: i64,
     /// The tables whose changes come in order for each primary key.
@@ -76,7 +78,7 @@ fn may_be_incomplete(def: &TableDef) -> bool {
 }
 
 /// Whether a column can differ between the insert and the retraction of one row.
-fn varies(table: &PlannedTable, column: usize) -> bool {
+pub(crate) fn varies(table: &PlannedTable, column: usize) -> bool {
     if let Some(expr) = &table.computed[column] {
         let reads_varying = |name: &str| table.schema.index_of(name).is_ok_and(|at| varies(table, at));
         return expr.is_volatile() || clock::needs_time(expr) || expr.column_refs().iter().any(|read| reads_varying(&read.name));
@@ -120,7 +122,7 @@ impl Checks {
         let length_us = windows.max().map(|us| us.saturating_add(builder.changelogs.lateness_us));
         let time = table.watermark.as_ref().map(|(time, _)| *time).filter(|time| usage.columns.contains_key(time));
         let horizon = time.zip(length_us).filter(|_| !needs_all);
-        let finds_unknown = is_incomplete && (needs_all || horizon.is_some());
+        let finds_unknown = is_incomplete && !table.is_complete && (needs_all || horizon.is_some());
 
         let mut identity = Vec::new();
         if is_incomplete && !restored.is_empty() && builder.uses(PlanRule::RetractedMetadata) {
@@ -133,26 +135,41 @@ impl Checks {
     }
 
     /// Adds the nodes behind `source`, whose first columns are the columns `wanted` of the table.
-    pub(crate) fn add(&self, builder: &mut Builder<'_>, table: &PlannedTable, wanted: &[usize], source: Stream) -> Stream {
+    pub(crate) fn add(
+        &self,
+        builder: &mut Builder<'_>,
+        table: &PlannedTable,
+        wanted: &[usize],
+        source: Stream,
+    ) -> Result<Stream> {
         if source.kind == ChangeKind::Append {
-            return source;
+            return Ok(source);
         }
+        let keeps_rows = self.finds_unknown && builder.version.has(PlanRule::UnknownDeletes);
+        let narrowed = if keeps_rows { prefilter::narrow(builder, table, wanted, &source)? } else { None };
+        let shown = narrowed.as_ref().map(|narrowed| narrowed.stream.shown.clone());
+        let Narrowed { stream: source, columns: wanted, has_result } =
+            narrowed.unwrap_or_else(|| Narrowed { stream: source, columns: wanted.to_vec(), has_result: false });
         let schema = builder.plan[source.node].schema.clone();
         let position = |column: &usize| wanted.iter().position(|at| at == column);
         let is_comparable = |at: &usize| !varies(table, wanted[*at]) && KeyCodec::new(&schema, &[*at]).is_ok();
-        let columns: Vec<usize> = (0..wanted.len()).filter(is_comparable).collect();
+        let columns: Vec<usize> = (0..wanted.len()).filter(is_comparable).chain(has_result.then_some(wanted.len())).collect();
         // Routing by the primary key keeps its changes in order.
         let key: Option<Vec<usize>> = table.def.primary_key.iter().map(|at| position(at).filter(is_comparable)).collect();
         let mut rows = RowIdentity { route: key.filter(|key| !key.is_empty()).unwrap_or_else(|| columns.clone()), columns };
 
         let route = if rows.route.is_empty() { Route::Single } else { Route::Hash(rows.route.clone()) };
         let names = |columns: &[usize]| columns.iter().map(|at| schema.field(*at).name().clone()).collect::<Vec<_>>();
-        let info = NodeInfo::default().changes(ChangeKind::Retract).keys(names(&rows.route));
+        let info =
+            NodeInfo::default().changes(ChangeKind::Retract).keys(names(&rows.route)).shown(shown.as_deref().unwrap_or_default());
         let append = |builder: &mut Builder<'_>, input: Stream, op: StreamOp, info: NodeInfo| {
             let edge = Edge { from: input.node, port: input.port, route: route.clone() };
             Stream { node: builder.add(op, vec![edge], schema.clone(), info), ..input }
         };
-        let every_row = || Retention::keys("every row that is not deleted".into());
+        let every_row = || {
+            let which = if shown.is_some() { "passes the filter and is" } else { "is" };
+            Retention::keys(format!("every row that {which} not deleted"))
+        };
         let mut stream = source;
         if !self.restored.is_empty() && builder.uses(PlanRule::RetractedMetadata) {
             let metadata: Vec<usize> = self.restored.iter().filter_map(position).collect();
@@ -173,7 +190,7 @@ impl Checks {
                 warn_of_ttl(builder, &table.def);
             }
         }
-        stream
+        Ok(stream)
     }
 }
 
@@ -185,7 +202,8 @@ fn warn_of_ttl(builder: &Builder<'_>, def: &TableDef) {
             "despite the time to live, the job keeps every current row of `{}`, to find deletes of unknown rows",
             def.name
         );
-        let hint = "a total always needs them; other operators only if the table has a PRIMARY KEY that they don't store";
+        let hint = "a total always needs them; other operators only if the table has a PRIMARY KEY that they don't store. \
+                    A table with 'scan.changelog.complete' = 'true' is not kept";
         builder.notes.borrow_mut().push(builder.unsupported(Code::UnboundedState, &what, hint));
     }
 }

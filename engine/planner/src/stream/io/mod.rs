@@ -9,6 +9,7 @@ pub(crate) mod keyed_sink;
 pub(crate) mod local_times;
 pub(crate) mod not_null;
 pub(crate) mod posted_rows;
+pub(crate) mod prefilter;
 pub(crate) mod readers;
 pub(crate) mod row_keys;
 pub(crate) mod sink;

@@ -303,7 +303,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     }
     let source = stream.clone();
     let (stream, midstream_upserts) = match checks {
-        Some(checks) => (checks.add(builder, planned, &wanted, stream), None),
+        Some(checks) => (checks.add(builder, planned, &wanted, stream)?, None),
         None => {
             let unchanged = has_marks.then(|| upserts::unchanged(planned, &delivered, &wanted, wanted.len()));
             let stream = upserts::normalize(builder, stream, key, unchanged);

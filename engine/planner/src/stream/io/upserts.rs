@@ -10,6 +10,7 @@ use super::readers::Reader;
 use crate::bind::table::{PlannedTable, is_debezium};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::Connector;
+use crate::connect::table_options::CHANGELOG_COMPLETE;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{clock, column_at, unqualified};
 use crate::ids::NodeId;
@@ -42,6 +43,7 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
     let repeats_by_default = || {
         let counts = |reader| matches!(reader, Reader::Total | Reader::Groups | Reader::Rows);
         is_topic
+            && !table.is_complete
             && is_debezium(&def.options)
             && !def.primary_key.is_empty()
             && !starts_midstream(def)
@@ -49,6 +51,12 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
             && builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader))
             && builder.uses(PlanRule::RepeatedChanges)
     };
+    if table.is_complete && key_of(def)?.is_some() {
+        let message = format!("table `{}`: upserts lack their old rows, so they are not a complete changelog", def.name);
+        return Err(Diagnostic::new(Code::InvalidOption, message)
+            .at(def.options.span(CHANGELOG_COMPLETE).unwrap_or(def.span))
+            .hint(format!("remove '{CHANGELOG_COMPLETE}'; the job keeps the last row of each key")));
+    }
     if !has_changelog_format(def) || !table.changes_repeat.unwrap_or_else(repeats_by_default) {
         return key_of(def);
     }

@@ -1,0 +1,149 @@
+//! A job keeps only the rows and columns of a changelog that it reads, and none of a complete one.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tiderace_engine::error::Code;
+use tiderace_engine::plan::{ExplainFormat, PlanRule, Planner, Verdict};
+use tiderace_engine::{InputBatch, Pipeline};
+
+use crate::data::Rng;
+use crate::edits::EditedJob;
+
+const TABLE: &str =
+    "CREATE TABLE t (id BIGINT, state STRING, v BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');";
+const OPEN: &str = "CREATE MATERIALIZED VIEW open AS SELECT sum(v) AS s FROM t WHERE state = 'open';";
+const HELD: &str = "CREATE MATERIALIZED VIEW held AS SELECT sum(v) AS s FROM t WHERE state = 'held';";
+
+fn row(id: i64, state: &str, v: i64) -> Value {
+    json!({ "id": id, "state": state, "v": v })
+}
+
+/// The rows that reach `KnownRows`, or the job's error.
+fn checked_rows(sql: &str, changes: &[(Value, i64)]) -> Result<u64, Code> {
+    let job = Pipeline::builder(sql).changelog("t").start().map_err(|errors| errors.0[0].code)?;
+    let input = job.input("t").unwrap();
+    let own =
+        |row: &Value| input.schema().fields().iter().map(|field| (field.name().clone(), row[field.name()].clone())).collect();
+    let (rows, weights): (Vec<Value>, Vec<i64>) = changes.iter().map(|(row, weight)| (own(row), *weight)).unzip();
+    input.push(InputBatch::new(input.batch(&rows).unwrap()).weights(weights)).unwrap();
+    let nodes = job.finish().map_err(|error| error.code)?.progress.nodes;
+    Ok(nodes.iter().filter(|node| node.name.starts_with("KnownRows")).map(|node| node.rows_in).sum())
+}
+
+#[test]
+fn only_rows_that_a_reader_wants_are_kept() {
+    let rows = Vec::from_iter((0..90).map(|id| (row(id, ["open", "held", "closed"][id as usize % 3], id), 1)));
+    let complete = TABLE.replace("'memory'", "'memory', 'scan.changelog.complete' = 'true'");
+    for (sql, kept) in [
+        (format!("{TABLE} {OPEN}"), 30),
+        (format!("{TABLE} {OPEN} {HELD}"), 60),
+        (format!("{TABLE} SELECT count(*) FROM t WHERE v * 2 < 20"), 10),
+        (format!("{TABLE} SELECT count(*) FROM t WHERE v < 20 AND TO_TIMESTAMP_LTZ(v, 0) < now()"), 20),
+        (format!("{TABLE} {OPEN} SELECT count(*) FROM t"), 90),
+        (format!("SET 'plan.version' = '2'; {TABLE} {OPEN}"), 90),
+        (format!("SET 'source.project' = 'false'; {TABLE} {OPEN}"), 90),
+        (format!("{} SELECT sum(v) FROM t WHERE r < 0", TABLE.replace("v BIGINT", "v BIGINT, r AS random()")), 90),
+        (format!("{complete} {OPEN}"), 0),
+        (format!("SET 'consistency' = 'lenient'; SET 'state.require_bound' = 'true'; {complete} SELECT sum(v) FROM t"), 0),
+    ] {
+        assert_eq!(checked_rows(&sql, &rows), Ok(kept), "{sql}");
+    }
+}
+
+#[test]
+fn a_column_that_only_the_filter_reads_is_not_kept() {
+    let table = TABLE.replace("'memory'", "'filesystem', 'path' = 't', 'format' = 'changelog-json'");
+    let plan = Planner::new().plan(&format!("{table} {OPEN}")).unwrap().explain(ExplainFormat::Json);
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    let node = plan["nodes"].as_array().unwrap().iter().find(|node| node["kind"] == "KnownRows").unwrap();
+    let columns = Vec::from_iter(node["columns"].as_array().unwrap().iter().map(|column| column["name"].as_str().unwrap()));
+    assert_eq!(columns, ["id", "v", "state = 'open'"]);
+}
+
+#[test]
+fn a_delete_that_could_make_a_result_wrong_is_still_found() {
+    let sql = format!("{TABLE} {OPEN}");
+    let after_an_insert = |delete: Value| checked_rows(&sql, &[(row(1, "open", 5), 1), (delete, -1)]).map(drop);
+    assert_eq!(after_an_insert(row(2, "open", 5)), Err(Code::NegativeWeight));
+    assert_eq!(after_an_insert(json!({ "id": 1 })), Err(Code::NegativeWeight));
+    assert_eq!(after_an_insert(row(2, "closed", 5)), Ok(()));
+    let failing = format!("{TABLE} SELECT count(*) FROM t WHERE 10 / v > 1");
+    assert!(checked_rows(&failing, &[(row(1, "open", 0), 1)]).is_err());
+}
+
+#[test]
+fn rows_enter_and_leave_the_filter_across_restarts() {
+    type Row = (Option<&'static str>, i64);
+    let filters: [(&str, fn(Row) -> bool); 4] = [
+        ("state = 'open'", |(state, _)| state == Some("open")),
+        ("state <> 'open' AND v + 1 > 3", |(state, v)| state.is_some_and(|state| state != "open") && v > 2),
+        ("state IS NULL", |(state, _)| state.is_none()),
+        ("state = 'held' OR v = 1", |(state, v)| state == Some("held") || v == 1),
+    ];
+    for (seed, chosen) in [&filters[..1], &filters[1..2], &filters[2..3], &filters[1..]].into_iter().enumerate() {
+        let view = |(at, (filter, _)): (usize, &(&str, _))| {
+            format!("CREATE MATERIALIZED VIEW v{at} AS SELECT count(*) AS n, coalesce(sum(v), 0) AS s FROM t WHERE {filter};")
+        };
+        let sql = TABLE.to_owned() + &chosen.iter().enumerate().map(view).collect::<String>();
+        let (job, rng, mut model) = (EditedJob::new(&["t"]), &mut Rng::new(seed as u64), BTreeMap::<u64, Row>::new());
+        for cores in [1, 3, 2] {
+            let (run, mut changes) = (job.start(&sql, cores), Vec::new());
+            for _ in 0..150 {
+                let (id, new) = (rng.below(20), ([Some("open"), Some("held"), None][rng.below(3) as usize], rng.between(0, 6)));
+                let change = |(state, v): Row, weight| (json!({ "id": id, "state": state, "v": v }), weight);
+                changes.extend(model.remove(&id).map(|old| change(old, -1)));
+                if rng.below(4) > 0 {
+                    model.insert(id, new);
+                    changes.push(change(new, 1));
+                }
+            }
+            run.change("t", &changes);
+            for (at, (filter, holds)) in chosen.iter().enumerate() {
+                let values = Vec::from_iter(model.values().filter(|row| holds(**row)).map(|row| row.1));
+                assert_eq!(run.view(&format!("v{at}")), [format!("{} {}", values.len(), values.iter().sum::<i64>())], "{filter}");
+            }
+            run.stop();
+        }
+    }
+}
+
+/// A job of these views that has read two open rows and a held one.
+fn stopped(views: &str) -> EditedJob {
+    let job = EditedJob::new(&["t"]);
+    let run = job.start(&format!("{TABLE} {views}"), 2);
+    run.insert("t", &[row(1, "open", 1), row(2, "open", 20), row(3, "held", 300)]);
+    run.stop();
+    job
+}
+
+#[test]
+fn an_edit_may_ask_for_fewer_rows_but_not_for_more() {
+    let job = stopped(&format!("{OPEN} {HELD}"));
+    let stricter = OPEN.replace("'open'", "'open' AND v > 5");
+    for (views, sum) in [(format!("{stricter} {HELD}"), "20"), (format!("{OPEN} {HELD}"), "21")] {
+        let run = job.start(&format!("{TABLE} {views}"), 1);
+        assert_eq!([run.view("open"), run.view("held")], [[sum], ["300"]]);
+        run.stop();
+    }
+    let mut job = job;
+    job.allows_dropped_state = true;
+    let run = job.start(&format!("{TABLE} {OPEN}"), 2);
+    assert!(run.verdicts().iter().all(|verdict| matches!(verdict, Verdict::Keep | Verdict::Dropped)), "{:?}", run.verdicts());
+    run.change("t", &[(row(3, "held", 300), -1), (row(3, "open", 300), 1), (row(1, "open", 1), -1)]);
+    assert_eq!(run.view("open"), ["320"]);
+    run.stop();
+    let refusal = job.try_start(&format!("{TABLE} {OPEN} {HELD}"), 2).err().unwrap();
+    assert_eq!(refusal.0[0].code, Code::CheckpointMismatch, "{refusal}");
+}
+
+#[test]
+fn a_job_that_has_all_rows_keeps_them_and_may_change_its_filter() {
+    let job = stopped(&format!("SET 'plan.version' = '2'; {OPEN}"));
+    for (state, sum) in [("'open'", "21"), ("'held'", "300"), ("'open'", "21")] {
+        let run = job.start(&format!("{TABLE} {}", OPEN.replace("'open'", state)), 1);
+        assert_eq!(run.view("open"), [sum]);
+        assert!(!run.0.plan().withheld_rules().contains(&PlanRule::FilteredChangelogs));
+        run.stop();
+    }
+}
