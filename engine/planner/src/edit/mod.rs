@@ -10,6 +10,7 @@ mod columns;
 mod compare;
 mod descriptor;
 mod flow;
+mod join_orders;
 mod limits;
 mod operators;
 mod outline;

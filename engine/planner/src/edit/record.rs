@@ -15,6 +15,7 @@ use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
 use crate::stream::io::prefilter::Prefilter;
+use crate::stream::join::order::Step;
 use crate::stream::phrase::digest;
 use crate::user_functions::modules::Modules;
 
@@ -46,6 +47,9 @@ pub(super) struct JobRecord {
     /// For each join whose keys have another order than in the SQL, by its position among the joins: that order.
     #[serde(default)]
     join_keys: BTreeMap<usize, Vec<usize>>,
+    /// The order of each region of three or more joined inputs, by its position among the regions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    join_orders: BTreeMap<usize, Vec<Step>>,
     /// Which rows of a changelog are stored, by table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     prefilters: BTreeMap<String, Prefilter>,
@@ -100,6 +104,13 @@ impl JobRecord {
             collects_results: planner.collect_results,
             split_distincts: split_distincts(&job.stream),
             join_keys: job.join_keys.clone(),
+            join_orders: job
+                .join_orders
+                .iter()
+                .map(|order| order.steps.clone())
+                .enumerate()
+                .filter(|(_, steps)| steps.len() > 1)
+                .collect(),
             prefilters: job.prefilters.clone(),
             padded_columns: job.padded_columns.clone(),
             nodes: job.stream.nodes.len(),
@@ -147,6 +158,8 @@ impl JobRecord {
         Inherited {
             split_distincts: self.split_distincts.clone(),
             join_keys: self.join_keys.clone(),
+            join_orders: self.join_orders.clone(),
+            table_rows: BTreeMap::new(),
             prefilters: self.prefilters.clone(),
             padded_columns: self.padded_columns.clone(),
         }

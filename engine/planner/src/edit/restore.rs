@@ -31,7 +31,12 @@ impl Planner {
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(checkpoint) = stored else {
-            let plan = fresh?;
+            let mut plan = fresh?;
+            // Sizes count only here, where one process decides for all workers and the record stores the outcome.
+            let table_rows = plan.measure_joined_tables();
+            if !table_rows.is_empty() {
+                plan = self.plan_with(sql, Inherited { table_rows, ..Inherited::default() })?;
+            }
             let outcome = Outcome::uniform(&Outline::with_ids(&plan, &BTreeMap::new()), None);
             return self.restore_plan(sql, plan, outcome, None);
         };

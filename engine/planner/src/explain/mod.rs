@@ -77,6 +77,10 @@ fn column_name(node: &StreamNode, column: usize) -> String {
     node.text.shown.get(column).cloned().unwrap_or_else(|| node.schema.field(column).name().clone())
 }
 
+fn details(node: &StreamNode) -> impl Iterator<Item = String> {
+    node.text.details.iter().map(ToString::to_string).chain(node.text.reasons.iter().cloned())
+}
+
 fn bound_text(node: &StreamNode) -> String {
     match node.bound {
         StateBound::None => "none".into(),
@@ -131,7 +135,7 @@ impl Explanation<'_> {
         let time = text.time.as_ref().map(|time| format!("time: {time}"));
         let state = text.state.as_ref().map(|state| format!("state: {state}; {}", bound_text(node)));
         let measured = self.measured.get(id.0 as usize).into_iter().flat_map(|measured| measured.lines(node.inputs.len()));
-        text.details.iter().map(ToString::to_string).chain(keys).chain(time).chain(state).chain(measured).collect()
+        details(node).chain(keys).chain(time).chain(state).chain(measured).collect()
     }
 
     fn text(self) -> String {
@@ -183,7 +187,7 @@ impl Explanation<'_> {
                 state: node.text.state.as_ref().map(ToString::to_string),
                 bounded: node.is_stateful().then_some(node.bound != StateBound::Keys),
                 bound: bound_text(node),
-                details: node.text.details.iter().map(ToString::to_string).collect(),
+                details: details(node).collect(),
                 measured: self.measured.get(id.0 as usize),
                 columns: node
                     .schema

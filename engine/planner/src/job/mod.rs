@@ -6,6 +6,7 @@ pub(crate) mod limit_reached;
 pub(crate) mod planner;
 pub(crate) mod results;
 mod resume;
+mod sizes;
 pub(crate) mod statements;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use crate::settings::Settings;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanRule;
 use crate::stream::io::prefilter::Prefilter;
+use crate::stream::join::order::JoinOrder;
 use crate::stream::plan::StreamNode;
 use crate::stream::plan::StreamPlan;
 use crate::user_functions::modules::Modules;
@@ -83,6 +85,8 @@ pub struct JobPlan {
     pub(crate) incomplete: BTreeMap<usize, i64>,
     /// The joins whose keys have another order than in the SQL.
     pub(crate) join_keys: BTreeMap<usize, Vec<usize>>,
+    /// The order of each region of inner joins.
+    pub(crate) join_orders: Vec<JoinOrder>,
     /// Which rows it keeps of each changelog that it checks.
     pub(crate) prefilters: BTreeMap<String, Prefilter>,
     /// See [`Self::allow_nulls`].

@@ -13,6 +13,7 @@ use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
 use crate::stream::io::prefilter::Prefilter;
+use crate::stream::join::order::Step;
 use crate::stream::program::{Program, WrapSource};
 use crate::user_functions::Provided;
 use crate::user_functions::modules::Modules;
@@ -47,6 +48,10 @@ pub(crate) struct Inherited {
     pub split_distincts: BTreeMap<usize, bool>,
     /// The order of a join's keys, by its position among the joins.
     pub join_keys: BTreeMap<usize, Vec<usize>>,
+    /// The joins that a region must have, by its position among the regions.
+    pub join_orders: BTreeMap<usize, Vec<Step>>,
+    /// The sizes of tables at a job's first start. Only the orders that follow from them are stored.
+    pub table_rows: BTreeMap<String, u64>,
     /// Which rows of a changelog are stored, by table.
     pub prefilters: BTreeMap<String, Prefilter>,
     /// See [`JobPlan::allow_nulls`].

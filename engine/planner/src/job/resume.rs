@@ -1,7 +1,7 @@
 //! Finds the checkpoints that a job resumes from, and plans it with their edition and plan version.
 
 use super::JobPlan;
-use super::planner::Planner;
+use super::planner::{Inherited, Planner};
 use crate::error::Diagnostics;
 use crate::runtime::{CheckpointLocation, StoredJob, StoredJobs};
 use crate::settings::definition::{Context, JobText, suffix};
@@ -58,7 +58,10 @@ impl Planner {
     }
 
     pub(super) fn identity(&self, sql: &str, plan: &JobPlan) -> String {
-        self.text_of(sql, plan).identity(&plan.hint_identity) + &suffix(plan.edition, plan.version())
+        // Only a checkpoint or a measurement may have reordered the joins, and the identity must follow from the SQL.
+        let has_orders = !self.inherited.join_orders.is_empty() || !self.inherited.table_rows.is_empty();
+        let own = has_orders.then(|| self.clone().version(plan.version()).plan_with(sql, Inherited::default()).ok()).flatten();
+        self.text_of(sql, plan).identity(&plan.hint_identity) + &suffix(plan.edition, own.as_ref().unwrap_or(plan).version())
     }
 
     fn text_of(&self, sql: &str, plan: &JobPlan) -> JobText<'_> {

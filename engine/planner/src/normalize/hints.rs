@@ -4,7 +4,7 @@
 use sqlparser::ast::{OptimizerHint, Query, SetExpr};
 use sqlparser::tokenizer::{Token, Tokenizer};
 
-use super::state_ttl;
+use super::{join_order, state_ttl};
 use crate::error::{Code, Diagnostic};
 use crate::parse::dialect::TideraceDialect;
 use crate::parse::keyword::closest;
@@ -16,6 +16,7 @@ const UID: &str = "UID";
 /// Hints of this language and of Flink, and why they don't apply.
 const KNOWN: &[(&str, &str)] = &[
     ("BROADCAST", "it does not name a table"),
+    (join_order::NAME, "it does not name tables"),
     ("LOOKUP", "it does not name a table"),
     ("MULTI_JOIN", "tables are joined two at a time"),
     ("NEST_LOOP", "streams always use a hash join"),
@@ -37,7 +38,8 @@ fn body(set: &SetExpr, errors: &mut Vec<Diagnostic>) {
         SetExpr::Select(select) => {
             for hint in &select.optimizer_hints {
                 let is_valid = |name: &str| {
-                    name.eq_ignore_ascii_case(state_ttl::NAME) || name.eq_ignore_ascii_case(UID) && uid(&hint.text).is_some()
+                    [state_ttl::NAME, join_order::NAME].iter().any(|known| name.eq_ignore_ascii_case(known))
+                        || name.eq_ignore_ascii_case(UID) && uid(&hint.text).is_some()
                 };
                 for name in names(hint).into_iter().filter(|name| !is_valid(name)) {
                     errors.push(refuse(&name).at(span_of_node(select.as_ref())));

@@ -10,6 +10,7 @@ pub(crate) mod expression_names;
 pub(crate) mod flink;
 pub(crate) mod functions;
 pub(crate) mod hints;
+pub(crate) mod join_order;
 pub(crate) mod numbers;
 pub(crate) mod rewrite;
 pub(crate) mod row_values;

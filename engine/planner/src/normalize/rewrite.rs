@@ -8,7 +8,10 @@ use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut,
 
 use super::clauses::{distinct_on, fetch, group_window, grouping, named_window, time_join, unnest, values};
 use super::functions::{function_forms, json};
-use super::{array_query, balance, cast_names, hints, numbers, row_values, standard_forms, state_ttl, unique_names, unsupported};
+use super::{
+    array_query, balance, cast_names, hints, join_order, numbers, row_values, standard_forms, state_ttl, unique_names,
+    unsupported,
+};
 use crate::error::Diagnostic;
 use crate::parse::ast::{ColumnKind, Statement, StatementKind};
 use crate::parse::{interval, walk};
@@ -102,6 +105,7 @@ impl VisitorMut for Rewriter<'_> {
         hints::check(query, self.errors);
         unsupported::check(query, self.is_batch, self.errors);
         self.errors.extend(state_ttl::rewrite(query).err());
+        self.errors.extend(join_order::rewrite(query).err());
         self.errors.extend(named_window::rewrite_order(query).err());
         unique_names::make(query);
         unnest::rewrite(query);

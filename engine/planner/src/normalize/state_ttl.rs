@@ -92,7 +92,7 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
     Ok(())
 }
 
-fn keeps_rows(join: &sqlparser::ast::Join) -> bool {
+pub(super) fn keeps_rows(join: &sqlparser::ast::Join) -> bool {
     !matches!(join.join_operator, JoinOperator::AsOf { .. })
         && !matches!(join.relation, TableFactor::Table { version: Some(_), .. } | TableFactor::UNNEST { .. })
 }
@@ -118,7 +118,7 @@ fn arguments(text: &str) -> Option<Vec<(String, i64)>> {
     Some(found)
 }
 
-fn name_of(relation: &TableFactor) -> Option<Ident> {
+pub(super) fn name_of(relation: &TableFactor) -> Option<Ident> {
     match relation {
         TableFactor::Table { alias: Some(alias), .. }
         | TableFactor::Derived { alias: Some(alias), lateral: false, .. }
@@ -129,7 +129,7 @@ fn name_of(relation: &TableFactor) -> Option<Ident> {
 }
 
 /// `(SELECT * FROM relation) AS name`.
-fn aliased(relation: TableFactor, name: Ident) -> TableFactor {
+pub(super) fn aliased(relation: TableFactor, name: Ident) -> TableFactor {
     let mut subquery = query::select_all(ObjectName::from(vec![name.clone()])).query;
     if let SetExpr::Select(select) = subquery.body.as_mut() {
         select.from[0].relation = relation;

@@ -99,6 +99,8 @@ pub enum PlanRule {
     MovedKeys,
     /// Filter a changelog before its rows are kept to find deletes of unknown ones.
     FilteredChangelogs,
+    /// Order inner joins by keys, filters and sizes.
+    JoinOrder,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -145,6 +147,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("repeated-changes", 3, "count a change once that Debezium repeats"),
     ("moved-keys", 3, "order the upserts of a key by their timestamps if they are in several partitions"),
     ("filtered-changelogs", 3, "keep only the rows of a changelog that pass its readers' filters"),
+    ("join-order", 3, "order inner joins by keys, filters and sizes"),
 ];
 
 /// The setting that selects a version.

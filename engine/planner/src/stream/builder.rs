@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError};
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan};
 
 use super::emission::Emission;
 use super::io::changelog::Changelogs;
@@ -74,6 +74,8 @@ pub(crate) struct Builder<'t> {
     pub split_distincts: BTreeMap<usize, bool>,
     /// The order of the keys of stored joins, by their position among the joins: for each stored key, its place in the query.
     pub join_keys: BTreeMap<usize, Vec<usize>>,
+    /// Why joins have their order, by the last of them.
+    pub order_reasons: HashMap<Join, Vec<String>>,
     pub joins: JoinSettings,
     pub lengths: LengthPolicy,
     /// The rules for time zones and precision, for sinks that take times as another type.
@@ -116,6 +118,7 @@ impl<'t> Builder<'t> {
             phases: AggregatePhases::Auto,
             split_distincts: BTreeMap::new(),
             join_keys: BTreeMap::new(),
+            order_reasons: HashMap::new(),
             joins: JoinSettings::default(),
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },

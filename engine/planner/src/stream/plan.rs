@@ -71,6 +71,8 @@ pub(crate) enum StateBound {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Description {
     pub details: Vec<Phrase>,
+    /// Why the planner chose this. Plan hashes leave it out.
+    pub reasons: Vec<String>,
     pub keys: Vec<String>,
     pub time: Option<String>,
     /// What the node stores, and for how long.

@@ -2,4 +2,5 @@
 
 mod generated;
 mod model;
+mod order;
 pub mod steps;

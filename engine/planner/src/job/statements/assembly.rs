@@ -28,6 +28,7 @@ use crate::stream::emission::Emission;
 use crate::stream::io::prefilter::Prefilter;
 use crate::stream::io::sink::Target;
 use crate::stream::io::source::Tables;
+use crate::stream::join::order::{JoinOrder, Orderer};
 use crate::stream::op::StreamOp;
 use crate::stream::plan::StateBound;
 use crate::stream::plan::StreamPlan;
@@ -45,6 +46,7 @@ pub(crate) struct Assembled {
     /// Bare queries so far.
     pub queries: usize,
     pub notes: Vec<Diagnostic>,
+    pub join_orders: Vec<JoinOrder>,
     pub prefilters: BTreeMap<String, Prefilter>,
 }
 
@@ -124,6 +126,27 @@ impl ScriptPlanner<'_> {
         Ok(Some(outputs))
     }
 
+    /// `outputs` with their inner joins in the order in which they run, and these orders.
+    fn with_ordered_joins(
+        &self,
+        builder: &mut Builder<'_>,
+        outputs: &[Output],
+    ) -> Result<(Vec<Output>, Vec<JoinOrder>), Vec<Diagnostic>> {
+        let inherited = &self.options.inherited;
+        let (mut orderer, mut outputs) = (Orderer::new(builder, &inherited.join_orders, &inherited.table_rows), outputs.to_vec());
+        for output in &mut outputs {
+            let (name, is_shared) = match &output.destination {
+                Destination::Table { name, .. } | Destination::OwnColumns { name } => (name.as_str(), false),
+                Destination::Shared { name, .. } => (name.as_str(), true),
+                Destination::Result => ("", false),
+            };
+            output.plan = orderer.query(&output.plan, name, is_shared).map_err(|error| vec![error.at(output.span)])?;
+        }
+        let Orderer { chosen, reasons, .. } = orderer;
+        builder.order_reasons = reasons;
+        Ok((outputs, chosen))
+    }
+
     /// Marks the statements in `rejected` as retries, and adds to it those that lack a window or a bound.
     fn assemble(
         &self,
@@ -159,9 +182,11 @@ impl ScriptPlanner<'_> {
         builder.join_keys.clone_from(&self.options.inherited.join_keys);
         builder.changelogs.prefilters.stored.clone_from(&self.options.inherited.prefilters);
         builder.lengths = self.settings.lengths;
+        let (outputs, join_orders) = self.with_ordered_joins(&mut builder, outputs)?;
+        let outputs = outputs.as_slice();
         outputs.iter().filter(|output| output.emit.late_data_to.is_some()).for_each(|output| builder.late.want(&output.plan));
         self.survey(&mut builder, outputs);
-        let mut done = Assembled::default();
+        let mut done = Assembled { join_orders, ..Assembled::default() };
         let mut errors = Vec::new();
         let mut sinks: HashMap<String, Target> = HashMap::new();
         for output in outputs {

@@ -563,6 +563,7 @@ impl ScriptPlanner<'_> {
                     uids,
                     incomplete: BTreeMap::new(),
                     join_keys: self.options.inherited.join_keys.clone(),
+                    join_orders: done.join_orders,
                     prefilters: done.prefilters,
                     padded_columns: BTreeMap::new(),
                 })

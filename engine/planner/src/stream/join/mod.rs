@@ -1,6 +1,7 @@
 //! Equi-joins, and the constructs planned as such: subqueries, INTERSECT and EXCEPT.
 
 pub(crate) mod input;
+pub(crate) mod order;
 pub(crate) mod partial_functions;
 pub(crate) mod set_operation;
 pub(crate) mod ttl;
@@ -167,7 +168,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         cross_rows_max: builder.joins.cross_rows_max,
         consistency: builder.consistency,
     };
-    let info = describe(name, &plan, &inputs, rest).shown(&shown);
+    let mut info = describe(name, &plan, &inputs, rest).shown(&shown);
+    info.text.reasons = builder.order_reasons.get(join).cloned().unwrap_or_default();
     let unique_keys = unique_keys(&plan, &inputs);
     let has_more = plan.columns.len() > join.schema.fields().len();
     let schema = if has_more { rank::widened(builder, &join.schema, &plan.output)? } else { join.schema.clone() };

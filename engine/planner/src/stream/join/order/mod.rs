@@ -1,0 +1,233 @@
+//! Chooses the order of inner joins, before they are planned. A join stores both its inputs, so the order decides how many
+//! intermediate rows a job keeps.
+
+mod facts;
+mod region;
+mod search;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use datafusion::common::TableReference;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::logical_expr::{Join, LogicalPlan};
+
+use self::facts::{Facts, Tables};
+use self::region::Region;
+use self::search::Search;
+use super::ttl;
+use crate::diagnostics::external;
+use crate::error::{Code, Diagnostic, Result};
+use crate::expr::rule::Rewritten;
+use crate::normalize::join_order;
+use crate::settings::version::PlanRule;
+use crate::stream::builder::Builder;
+use crate::tree::Walk;
+
+/// A set of a region's inputs: a bit for each, in the order of the text.
+pub(crate) type Inputs = u64;
+/// One join: its left and its right side.
+pub(crate) type Step = [Inputs; 2];
+
+/// The order of one region of a job.
+#[derive(Clone, Debug)]
+pub(crate) struct JoinOrder {
+    /// The table or view that its statement writes.
+    pub output: String,
+    pub inputs: Vec<JoinedInput>,
+    /// The names of the columns that its keys read.
+    pub key_columns: BTreeSet<String>,
+    /// The joins, each after those of its sides.
+    pub steps: Vec<Step>,
+    /// Whether the sizes of its tables could change it.
+    pub is_estimated: bool,
+}
+
+/// What tells an input from the others after an edit.
+#[derive(Clone, Debug)]
+pub(crate) struct JoinedInput {
+    pub name: String,
+    pub tables: BTreeSet<String>,
+    pub plan: Arc<LogicalPlan>,
+}
+
+/// Orders the joins of a job's queries.
+pub(crate) struct Orderer<'a, 't> {
+    builder: &'a Builder<'t>,
+    tables: Tables<'a>,
+    /// The joins that the job's state has, by the position of their region.
+    stored: &'a BTreeMap<usize, Vec<Step>>,
+    output: String,
+    /// How many tables of the current query were placed by a hint.
+    hinted: usize,
+    pub chosen: Vec<JoinOrder>,
+    /// For EXPLAIN, by the last join of each region.
+    pub reasons: HashMap<Join, Vec<String>>,
+}
+
+impl<'a, 't> Orderer<'a, 't> {
+    /// `rows`: the sizes of the tables that were measured.
+    pub(crate) fn new(builder: &'a Builder<'t>, stored: &'a BTreeMap<usize, Vec<Step>>, rows: &'a BTreeMap<String, u64>) -> Self {
+        let tables = Tables { planned: builder.tables.planned, rows, shared: HashMap::new() };
+        Self { builder, tables, stored, output: String::new(), hinted: 0, chosen: Vec::new(), reasons: HashMap::new() }
+    }
+
+    /// `query` with its joins in order. It writes `output`, which later queries may read if it `is_shared`.
+    pub(crate) fn query(&mut self, query: &LogicalPlan, output: &str, is_shared: bool) -> Result<LogicalPlan> {
+        (self.output, self.hinted) = (output.to_owned(), 0);
+        if is_shared {
+            self.tables.shared.insert(output.to_owned(), self.tables.facts(query));
+        }
+        let (mut has_joins, mut hints) = (false, 0);
+        let _always_walks = query.apply(|node| {
+            has_joins |= matches!(node, LogicalPlan::Join(_));
+            hints += usize::from(
+                matches!(node, LogicalPlan::SubqueryAlias(alias) if join_order::of_alias(alias.alias.table()).is_some()),
+            );
+            Ok(TreeNodeRecursion::Continue)
+        });
+        let done = if has_joins { self.visit(query.clone()) } else { Ok(Transformed::no(query.clone())) };
+        let done = done.map_err(|e| self.builder.refuse(&e))?;
+        if self.hinted < hints {
+            return Err(not_movable());
+        }
+        Ok(if done.transformed { done.data } else { query.clone() })
+    }
+
+    fn visit(&mut self, plan: LogicalPlan) -> Rewritten {
+        if !matches!(plan, LogicalPlan::Join(_)) || !region::is_part(&plan, &self.tables) {
+            return plan.map_children(|input| self.visit(input));
+        }
+        self.visit_inputs(plan)?.transform_data(|plan| {
+            let ordered = match Region::of(&plan, &self.tables) {
+                Some(region) => self.order(&region, &plan).map_err(external)?,
+                None => None,
+            };
+            Ok(ordered.map_or(Transformed::no(plan), Transformed::yes))
+        })
+    }
+
+    fn visit_inputs(&mut self, part: LogicalPlan) -> Rewritten {
+        part.map_children(
+            |input| if region::is_part(&input, &self.tables) { self.visit_inputs(input) } else { self.visit(input) },
+        )
+    }
+
+    /// The region `written` in another order; `None` if it stays as it is.
+    fn order(&mut self, region: &Region<'_>, written: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+        let facts: Vec<Facts> = region.inputs.iter().map(|input| self.tables.facts(input)).collect();
+        let names: Vec<String> = region.inputs.iter().zip(&facts).map(|(input, facts)| name_of(input, facts)).collect();
+        let search = Search::new(region, &facts);
+        let hinted = self.hinted_steps(region, &search, &names)?;
+        let stored = self.stored.get(&self.chosen.len()).map_or(Vec::new(), |steps| search.possible(steps));
+        let fixed = if hinted.iter().all(|step| stored.contains(step)) { &stored } else { &hinted };
+
+        // Which rows expire depends on the order, so only the user may change it.
+        let expires = region.joins().any(|join| ttl::is_hinted(join) || self.builder.joins.ttl_us_of(&join.left).is_some());
+        let as_written = region.steps();
+        let has_choice = fixed.len() < as_written.len() && as_written.len() > 1 && !expires;
+        let is_written_allowed = fixed.iter().all(|step| as_written.contains(step));
+        let best = (has_choice || !is_written_allowed).then(|| search.complete(fixed)).flatten();
+        if best.is_none() && !is_written_allowed && !hinted.is_empty() {
+            return Err(not_movable());
+        }
+        let best = best.filter(|steps| !is_written_allowed || search.is_better(steps, &as_written));
+        let best = best.filter(|steps| steps.iter().any(|step| !as_written.contains(step)));
+        let best = best.filter(|_| !hinted.is_empty() || self.builder.uses(PlanRule::JoinOrder));
+        let ordered = best.as_ref().map(|steps| region.rebuild(steps, written.schema())).transpose();
+        let ordered = ordered.map_err(|e| self.builder.refuse(&e))?;
+
+        let (steps, has_rule) = (best.unwrap_or(as_written), self.builder.version.has(PlanRule::JoinOrder));
+        let why = match &ordered {
+            _ if !hinted.is_empty() => Some("by the hint JOIN_ORDER".to_owned()),
+            _ if !has_rule || steps.len() == 1 => None,
+            _ if stored.len() == steps.len() => Some("as stored with the job".to_owned()),
+            _ if !stored.is_empty() => Some("which keeps the joins that the job has stored".to_owned()),
+            Some(_) => Some(format!("to store fewer intermediate rows than {}", spelled(&region.steps(), &names))),
+            None if expires => Some("as written, because rows expire".to_owned()),
+            None => Some("as written: no other order is known to store much less".to_owned()),
+        };
+        let last = ordered.as_ref().map_or(written, |projection| projection.inputs()[0]);
+        if let (Some(why), LogicalPlan::Join(last)) = (why, last) {
+            let known = Some(search.known(&steps, &names)).filter(|known| has_choice && has_rule && !known.is_empty());
+            let lines = [Some(format!("join order {}, {why}", spelled(&steps, &names))), known.map(|known| known.join("; "))];
+            self.reasons.insert(last.clone(), lines.into_iter().flatten().collect());
+        }
+        let inputs = names.into_iter().zip(facts).zip(&region.inputs);
+        self.chosen.push(JoinOrder {
+            output: self.output.clone(),
+            inputs: inputs
+                .map(|((name, facts), plan)| JoinedInput { name, tables: facts.tables, plan: Arc::clone(plan) })
+                .collect(),
+            key_columns: region.key_columns(),
+            steps,
+            is_estimated: has_choice && has_rule,
+        });
+        Ok(ordered)
+    }
+
+    /// The joins that a hint asks for.
+    fn hinted_steps(&mut self, region: &Region<'_>, search: &Search<'_>, names: &[String]) -> Result<Vec<Step>> {
+        let hints = region.inputs.iter().enumerate().filter_map(|(input, plan)| Some((hint_of(plan)?, input)));
+        let hints: BTreeMap<(usize, usize), usize> = hints.collect();
+        if !hints.keys().copied().eq((0..hints.len()).map(|place| (place, hints.len()))) {
+            return Err(not_movable());
+        }
+        self.hinted += hints.len();
+        let (mut joined, mut steps) = (0, Vec::new());
+        for input in hints.into_values() {
+            if joined != 0 {
+                if !search.has_key([joined, 1 << input]) {
+                    let message = format!("the JOIN_ORDER hint joins `{}` without a key", names[input]);
+                    return Err(
+                        Diagnostic::new(Code::Unsupported, message).hint("put each table after one that it has an equality with")
+                    );
+                }
+                steps.push([joined, 1 << input]);
+            }
+            joined |= 1 << input;
+        }
+        Ok(steps)
+    }
+}
+
+fn not_movable() -> Diagnostic {
+    Diagnostic::new(Code::Unsupported, "the JOIN_ORDER hint names tables whose joins cannot change their order").hint(
+        "name only tables that inner joins connect by equalities, without a condition on time attributes or one that can fail",
+    )
+}
+
+fn hint_of(input: &LogicalPlan) -> Option<(usize, usize)> {
+    match input {
+        LogicalPlan::SubqueryAlias(alias) => join_order::of_alias(alias.alias.table()).or_else(|| hint_of(&alias.input)),
+        LogicalPlan::Projection(projection) => hint_of(&projection.input),
+        LogicalPlan::Filter(filter) => hint_of(&filter.input),
+        _ => None,
+    }
+}
+
+/// Its aliases, or else its tables.
+fn name_of(input: &LogicalPlan, facts: &Facts) -> String {
+    let aliases = input.schema().iter().filter_map(|(table, _)| table).map(TableReference::table);
+    let mut names: BTreeSet<&str> = aliases.filter(|name| !name.starts_with("__")).collect();
+    if names.is_empty() {
+        names.extend(facts.tables.iter().map(String::as_str));
+    }
+    if names.is_empty() { "a subquery".to_owned() } else { Vec::from_iter(names).join(" and ") }
+}
+
+/// Such as `((a, b), c)`.
+fn spelled(steps: &[Step], names: &[String]) -> String {
+    let mut texts: BTreeMap<Inputs, String> = names.iter().enumerate().map(|(at, name)| (1 << at, name.clone())).collect();
+    for [left, right] in steps {
+        let [first, second] = [left, right].map(|side| texts.remove(side).unwrap_or_default());
+        texts.insert(left | right, format!("({first}, {second})"));
+    }
+    texts.into_values().collect()
+}
+
+/// The indexes of the inputs in a set.
+pub(crate) fn members(set: Inputs) -> impl Iterator<Item = usize> {
+    let without_first = |rest: &Inputs| Some(rest & rest.wrapping_sub(1));
+    std::iter::successors(Some(set), without_first).take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
+}
