@@ -59,7 +59,7 @@ macro_rules! with_common {
             OptionSpec::new(SCAN_ACCEPT_LOSS, Integer).doc("Lets a source go on after the losses that it finds at its next start, and no later ones. TR-3201 gives the value."),
             OptionSpec::new(RESUME_OFFSETS, Text).doc("Where a source goes on in a copy of its topic that has other offsets, such as `topic-id:ID,partition:0,offset:42;…`. TR-3201 gives the id."),
             OptionSpec::new(MISSING_TOPIC_TIMEOUT, Duration).default("1 min").doc("How long the brokers may call a topic that a source has read unknown, as they do after a restart, before it counts as deleted."),
-            OptionSpec::new("scan.reader", Choice(READERS)).default("auto").doc("What fetches records. `native` takes less CPU than `librdkafka`, and needs Kafka 3.1. `auto` uses it where it can, and otherwise librdkafka."),
+            OptionSpec::new("scan.reader", Choice(READERS)).default("auto").doc("What fetches records. `native` takes less CPU than `librdkafka`, and needs Kafka 1.0. `auto` uses it where it can, and otherwise librdkafka."),
             OptionSpec::new("sink.delivery-guarantee", Choice(GUARANTEES)).default("at-least-once").doc("`exactly-once` sends each checkpoint's rows in a transaction, and requires checkpoints. `none` behaves like `at-least-once`."),
             OptionSpec::new("sink.transactional-id-prefix", Text).default("tiderace").doc("The prefix of a sink's transactional id and consumer group."),
             OptionSpec::new(FENCING, Bool).default("true").doc("Whether an at-least-once sink of upserts or a changelog writes in short transactions, so that the broker rejects late records of earlier runs. With either guarantee, whether the job refuses to go back to a state that is older than the topic's updates."),

@@ -12,6 +12,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use openssl::ssl::SslStream;
 use rustix::event::{PollFd, PollFlags, Timespec};
 
+use super::versions::Versions;
 use super::{BYTES_MAX, Failure};
 
 /// Each message begins with its length.
@@ -69,6 +70,8 @@ pub struct Connection {
     active_at: Instant,
     /// When to replace the connection, because its login will expire.
     pub expires_at: Option<Instant>,
+    /// Known once the broker has listed its own.
+    pub versions: Versions,
 }
 
 impl Connection {
@@ -84,6 +87,7 @@ impl Connection {
             low_watermark: Cell::new(1),
             active_at: Instant::now(),
             expires_at: None,
+            versions: Versions::default(),
         })
     }
 

@@ -6,20 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, str};
 
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::StrBytes;
 use rdkafka::ClientConfig;
 use socket2::{Domain, Socket, Type};
 
 use super::connection::{Connection, Stream};
 use super::tls::Tls;
+use super::versions::Versions;
 use super::{Failure, sasl};
 use crate::client::REQUEST;
 use crate::login::Login;
 
-/// The first versions that name topics by id (Kafka 3.1), so that a recreated topic is never read in place of the old one.
-pub const FETCH_VERSION: i16 = 13;
-pub const METADATA_VERSION: i16 = 12;
 const DEFAULT_PORT: u16 = 9092;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,13 +80,9 @@ impl Dialer {
         let client_id = StrBytes::from_string(self.config.get("client.id").unwrap_or_default().to_owned());
         let mut connection = Connection::new(stream, client_id)?;
         let offered = connection.call(&ApiVersionsRequest::default(), 0, REQUEST)?.api_keys;
-        for (key, version) in [(ApiKey::Fetch, FETCH_VERSION), (ApiKey::Metadata, METADATA_VERSION)] {
-            if !offered.iter().any(|api| api.api_key == key as i16 && (api.min_version..=api.max_version).contains(&version)) {
-                return Err(Failure::Unsupported(format!("the broker does not support version {version} of {key:?} requests")));
-            }
-        }
+        connection.versions = Versions::agree(&offered)?;
         if self.has_sasl {
-            sasl::authenticate(&mut connection, &self.config, &self.login)?;
+            sasl::authenticate(&mut connection, &offered, &self.config, &self.login)?;
         }
         Ok(connection)
     }

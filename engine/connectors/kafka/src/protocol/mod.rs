@@ -7,6 +7,7 @@ pub mod dialer;
 mod sasl;
 pub mod scan;
 mod tls;
+pub mod versions;
 
 use std::{fmt, io};
 

@@ -7,31 +7,38 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::{ApiKey, SaslAuthenticateRequest, SaslHandshakeRequest};
 use kafka_protocol::protocol::StrBytes;
 use rdkafka::ClientConfig;
 use ring::{digest, hmac, pbkdf2};
 
-use super::Failure;
 use super::connection::Connection;
+use super::{Failure, versions};
 use crate::client::REQUEST;
 use crate::login::Login;
 
-/// The version of both SASL requests.
-const VERSION: i16 = 1;
+/// The first version after which the login is made of requests.
+const HANDSHAKE_VERSION: i16 = 1;
 /// The share of a session's lifetime after which its connection is replaced, as in Java's client.
 const LIFETIME_SHARE: f64 = 0.85;
 /// Kafka allows 4096 to 16384. The limit bounds the work that a broker can ask for.
 const ITERATIONS_MAX: u32 = 1_000_000;
 
-pub fn authenticate(connection: &mut Connection, config: &ClientConfig, login: &Login) -> Result<(), Failure> {
+pub fn authenticate(
+    connection: &mut Connection,
+    offered: &[ApiVersion],
+    config: &ClientConfig,
+    login: &Login,
+) -> Result<(), Failure> {
+    let version = versions::newest(offered, ApiKey::SaslAuthenticate, 0..=1)?;
     let [mechanism, user, password] =
         ["sasl.mechanism", "sasl.username", "sasl.password"].map(|name| config.get(name).unwrap_or_default());
     let handshake = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_string(mechanism.to_owned()));
-    if let Some(error) = ResponseError::try_from_code(connection.call(&handshake, VERSION, REQUEST)?.error_code) {
+    if let Some(error) = ResponseError::try_from_code(connection.call(&handshake, HANDSHAKE_VERSION, REQUEST)?.error_code) {
         return Err(Failure::Login(format!("the broker rejected the mechanism {mechanism}: {error}")));
     }
-    let mut send = |message: String| exchange(connection, message);
+    let mut send = |message: String| exchange(connection, version, message);
     match mechanism {
         "PLAIN" => send(format!("\0{user}\0{password}")).map(drop),
         "SCRAM-SHA-256" => Scram(hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256).log_in(user, password, &nonce()?, send),
@@ -49,10 +56,10 @@ pub fn authenticate(connection: &mut Connection, config: &ClientConfig, login: &
     }
 }
 
-fn exchange(connection: &mut Connection, message: String) -> Result<String, Failure> {
+fn exchange(connection: &mut Connection, version: i16, message: String) -> Result<String, Failure> {
     let sent_at = Instant::now();
     let response =
-        connection.call(&SaslAuthenticateRequest::default().with_auth_bytes(Bytes::from(message)), VERSION, REQUEST)?;
+        connection.call(&SaslAuthenticateRequest::default().with_auth_bytes(Bytes::from(message)), version, REQUEST)?;
     if let Some(error) = ResponseError::try_from_code(response.error_code) {
         let reason = response.error_message.map_or_else(|| error.to_string(), |message| message.to_string());
         return Err(Failure::Login(format!("the broker rejected the login: {reason}")));

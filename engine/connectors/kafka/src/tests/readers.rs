@@ -1,7 +1,8 @@
 //! The native reader and librdkafka deliver the same records.
 
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -127,10 +128,66 @@ fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
     assert!(error.message.contains("message format 1"), "{error}");
 }
 
+fn through(proxy: &Proxy, table: &str) -> String {
+    table.replace(&format!(":{}'", SHARED.port), &format!(":{}'", proxy.port))
+}
+
 /// A bounded table of numbers that is read through a proxy.
 fn behind(proxy: &Proxy, topic: &str, options: &[&str]) -> String {
-    let table = SHARED.table("t (n BIGINT)", topic, &[options, &[BOUNDED]].concat());
-    table.replace(&format!(":{}'", SHARED.port), &format!(":{}'", proxy.port))
+    through(proxy, &SHARED.table("t (n BIGINT)", topic, &[options, &[BOUNDED]].concat()))
+}
+
+/// Makes the broker offer Fetch and Metadata only up to these versions.
+fn offering(fetch: u8, metadata: u8) -> Proxy {
+    Proxy::changing(SHARED.port, move |response| {
+        // Where the list of requests begins, and the size of an entry, in versions 0 and 3 of ApiVersions.
+        for (first, size) in [(14, 6), (11, 7)] {
+            if (0..5).all(|key| response.get(first + key * size..first + key * size + 2) == Some(&[0, key as u8])) {
+                (response[first + size + 5], response[first + 3 * size + 5]) = (fetch, metadata);
+            }
+        }
+    })
+}
+
+#[test]
+fn older_versions_of_requests_give_the_same_rows() {
+    let topic = "older-versions";
+    SHARED.topic(topic, 3);
+    send(&SHARED.producer(), topic, 0..300);
+    SHARED.begin_transaction(topic, 1, 0..5).abort_transaction(TEST_TIMEOUT).unwrap();
+    send(&SHARED.producer(), topic, 300..600);
+    let small = "'properties.fetch.max.bytes' = '1500', 'properties.max.partition.fetch.bytes' = '1000'";
+    let (table, expected) = (SHARED.table(TABLE, topic, &[RAW, BOUNDED, NATIVE, small]), read_both(&SHARED, topic, &[]));
+    assert_eq!(expected.len(), 600);
+    // The oldest, those of Event Hubs, the first with sessions, Kafka 2.3, names with ids, and the reverse.
+    for (fetch, metadata) in [(4, 4), (6, 5), (7, 7), (11, 8), (12, 11), (13, 9)] {
+        assert!(select(&through(&offering(fetch, metadata), &table), "SELECT * FROM t", 2) == expected, "{fetch}, {metadata}");
+    }
+    let error = run(job(&(behind(&offering(11, 3), topic, &[NATIVE]) + reading::TOTALS))).unwrap_err();
+    assert!(error.message.contains("versions 4 to 12 of Metadata"), "{error}");
+}
+
+#[test]
+fn idle_partitions_are_not_listed_and_an_evicted_session_is_replaced() {
+    SHARED.topic("sessions", 8);
+    let empty = Arc::new(AtomicUsize::new(0));
+    let count = empty.clone();
+    let proxy = Proxy::changing(SHARED.port, move |response| {
+        // Length, correlation id, tags, throttle time, error, session id, no topics, tags.
+        if let [0, 0, 0, 17, _, _, _, _, 0, 0, 0, 0, 0, 0, error @ 0, _, _, _, _, 1, 0] = response
+            && count.fetch_add(1, Ordering::Relaxed).is_multiple_of(3)
+        {
+            *error = kafka_protocol::ResponseError::FetchSessionIdNotFound.code() as u8;
+        }
+    });
+    let table = through(&proxy, &SHARED.table("t (n BIGINT)", "sessions", &[NATIVE]));
+    let pipeline = job(&(table + reading::TOTALS)).cores(1).start().unwrap();
+    for count in [10, 20, 30] {
+        let before = empty.load(Ordering::Relaxed);
+        until(|| empty.load(Ordering::Relaxed) > before + 3);
+        SHARED.send_numbers("sessions", 8, count - 10..count);
+        until(|| view(&pipeline) == [format!("{count} {}", count * (count - 1) / 2)]);
+    }
 }
 
 #[test]
@@ -166,17 +223,15 @@ fn lookups_take_as_long_as_the_request_timeout_allows() {
     assert_eq!(select(&table, "SELECT count(*) AS c FROM t", 1), ["10"]);
 }
 
-/// librdkafka goes on at its old offset if the new topic has it. There are several rounds, as the assigner may notice first.
+/// A fetch by name goes on at its old offset if the new topic has it. There are several rounds, as the assigner may notice first.
 #[test]
 fn no_record_of_a_recreated_topic_is_delivered_at_the_old_offsets() {
     let topic = "recreated-longer";
     SHARED.topic(topic, 1);
     SHARED.send_numbers(topic, 1, 0..10);
-    let start = |reader| {
-        let options = [reader, "'scan.on-data-loss' = 'continue'"];
-        job(&(SHARED.table("t (n BIGINT)", topic, &options) + reading::TOTALS)).start().unwrap()
-    };
-    let pipelines = [NATIVE, LIBRDKAFKA].map(start);
+    let table = |reader| SHARED.table("t (n BIGINT)", topic, &[reader, "'scan.on-data-loss' = 'continue'"]);
+    let tables = [table(NATIVE), table(LIBRDKAFKA), through(&offering(11, 12), &table(NATIVE))];
+    let pipelines = tables.map(|table| job(&(table + reading::TOTALS)).start().unwrap());
     let (mut count, mut sum) = (10, 45);
     for length in [20, 30, 40] {
         until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));

@@ -1,32 +1,32 @@
 //! The connection to one leader, and its fetch in flight.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use uuid::Uuid;
+use kafka_protocol::messages::{FetchRequest, MetadataRequest};
 
 use super::backoff::Backoff;
+use super::session::{Fetched, Session};
 use super::task::Task;
 use crate::protocol::Failure;
 use crate::protocol::connection::Connection;
-use crate::protocol::dialer::{Address, Dialer, FETCH_VERSION};
+use crate::protocol::dialer::{Address, Dialer};
+use crate::protocol::versions::METADATA_WITH_IDS;
 use crate::source::wakeup::Wakeup;
-
-/// The number and the offset of each partition in a fetch, by topic id and index.
-pub type Requested = HashMap<(Uuid, i32), (u64, i64)>;
 
 enum State {
     Closed,
     Connecting(Task<Connection>),
     Ready(Connection),
-    Fetching(Connection, Requested),
+    Fetching(Connection),
+    /// The response waits for the ids of its topics.
+    Confirming(Connection, Fetched),
 }
 
 pub struct Broker {
     pub address: Address,
     state: State,
+    session: Session,
     backoff: Backoff,
     /// A connection that wasn't used for this long is replaced.
     idle_max: Duration,
@@ -37,13 +37,21 @@ pub struct Broker {
 
 impl Broker {
     pub fn new(address: Address, backoff: Backoff, idle_max: Duration) -> Self {
-        Self { address, state: State::Closed, backoff, idle_max, throttled_until: Instant::now(), failure: None }
+        Self {
+            address,
+            state: State::Closed,
+            session: Session::default(),
+            backoff,
+            idle_max,
+            throttled_until: Instant::now(),
+            failure: None,
+        }
     }
 
     /// The connection, while a response is expected.
     pub fn fetching(&self) -> Option<&Connection> {
         match &self.state {
-            State::Fetching(connection, _) => Some(connection),
+            State::Fetching(connection) | State::Confirming(connection, _) => Some(connection),
             _ => None,
         }
     }
@@ -67,12 +75,12 @@ impl Broker {
         self.failure.clone().or_else(|| self.throttled_for().map(|_| throttling()))
     }
 
-    /// Takes the next step towards a fetch: connects, or sends the request.
+    /// Takes the next step towards a fetch: connects, or sends the request, which is made for the newest version of the broker.
     pub fn fetch(
         &mut self,
         dialer: &Arc<Dialer>,
         wakeup: &Arc<Wakeup>,
-        request: impl FnOnce() -> (FetchRequest, Requested),
+        request: impl FnOnce(&mut Session, i16) -> FetchRequest,
     ) -> Result<(), Failure> {
         let mut connection = match std::mem::replace(&mut self.state, State::Closed) {
             State::Ready(connection) if !connection.is_expired() && connection.silent_for() < self.idle_max => connection,
@@ -83,7 +91,8 @@ impl Broker {
                     return Ok(());
                 }
             },
-            State::Closed | State::Ready(_) | State::Fetching(..) => {
+            State::Closed | State::Ready(_) | State::Fetching(_) | State::Confirming(..) => {
+                self.session.restart();
                 if self.backoff.attempt() {
                     let (dialer, address) = (dialer.clone(), self.address.clone());
                     self.state = State::Connecting(Task::start(wakeup, move || dialer.connect(&address)));
@@ -91,23 +100,45 @@ impl Broker {
                 return Ok(());
             }
         };
-        let (request, requested) = request();
-        connection.send(&request, FETCH_VERSION)?;
-        self.state = State::Fetching(connection, requested);
+        let request = request(&mut self.session, connection.versions.fetch);
+        connection.send(&request, self.session.version())?;
+        self.state = State::Fetching(connection);
         Ok(())
     }
 
     /// The response, if it has arrived. Fails if the broker has been silent for `timeout`.
-    pub fn receive(&mut self, timeout: Duration) -> Result<Option<(FetchResponse, Requested)>, Failure> {
-        let State::Fetching(connection, _) = &mut self.state else { return Ok(None) };
-        let response = match connection.receive::<FetchRequest>(FETCH_VERSION).transpose() {
-            None if connection.silent_for() < timeout => return Ok(None),
-            None => Err(Failure::Network(format!("no response within {timeout:?}"))),
-            Some(response) => response,
+    pub fn receive(&mut self, timeout: Duration) -> Result<Option<Fetched>, Failure> {
+        let (connection, fetched) = match std::mem::replace(&mut self.state, State::Closed) {
+            State::Fetching(mut connection) => {
+                let Some(response) = connection.receive::<FetchRequest>(self.session.version())? else {
+                    return self.wait_in(State::Fetching(connection), timeout);
+                };
+                let (fetched, version) = (self.session.answer(response), connection.versions.metadata);
+                if let Some(request) = self.session.confirmation(&fetched).filter(|_| version >= METADATA_WITH_IDS) {
+                    connection.send(&request, version)?;
+                    return self.wait_in(State::Confirming(connection, fetched), timeout);
+                }
+                (connection, fetched)
+            }
+            State::Confirming(mut connection, mut fetched) => {
+                let Some(metadata) = connection.receive::<MetadataRequest>(connection.versions.metadata)? else {
+                    return self.wait_in(State::Confirming(connection, fetched), timeout);
+                };
+                self.session.confirm(&mut fetched, &metadata);
+                (connection, fetched)
+            }
+            other => return self.wait_in(other, timeout),
         };
-        let State::Fetching(connection, requested) = std::mem::replace(&mut self.state, State::Closed) else { return Ok(None) };
-        let response = response?;
         (self.state, self.failure) = (State::Ready(connection), None);
-        Ok(Some((response, requested)))
+        Ok(Some(fetched))
+    }
+
+    fn wait_in(&mut self, state: State, timeout: Duration) -> Result<Option<Fetched>, Failure> {
+        self.state = state;
+        if self.fetching().is_some_and(|connection| connection.silent_for() >= timeout) {
+            self.state = State::Closed;
+            return Err(Failure::Network(format!("no response within {timeout:?}")));
+        }
+        Ok(None)
     }
 }

@@ -26,8 +26,10 @@ enum EpochCheck {
 
 pub struct Cursor {
     pub topic: String,
-    /// That of its split. If the split has none, it is nil until the first lookup.
+    /// That of its split. If the split has none, it is nil until a lookup has one.
     pub topic_id: Uuid,
+    /// Whether the last lookup had that id, so that a fetch may name it.
+    pub has_listed_id: bool,
     pub partition: i32,
     next: i64,
     leader: Option<i32>,
@@ -51,6 +53,7 @@ impl Cursor {
         Self {
             topic,
             topic_id,
+            has_listed_id: false,
             partition,
             next,
             leader: None,

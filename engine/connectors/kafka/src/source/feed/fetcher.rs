@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataResponse};
+use kafka_protocol::messages::{FetchRequest, MetadataResponse};
 use rdkafka::ClientConfig;
 use uuid::Uuid;
 
 use super::backoff::Backoff;
-use super::broker::{Broker, Requested};
+use super::broker::Broker;
 use super::chunk::{Chunk, Scratch};
 use super::cursor::{Cursor, Rules};
 use super::lookup::Lookup;
+use super::session::{Answer, Fetched, Session};
 use super::{Feed, Read};
 use crate::client::{REQUEST, is_throttled_login};
 use crate::error::Result;
@@ -132,7 +132,7 @@ impl Fetcher {
     /// Takes a response, if there is one, and sends what is due; returns whether there was one. An error is the reason to give up.
     fn advance(&mut self) -> Result<bool, String> {
         match self.lookup.result() {
-            Some(Ok(response)) => self.learn(response)?,
+            Some(Ok(response)) => self.learn(response),
             Some(Err(failure)) => self.lookup_failure = Some(format!("cannot look up leaders: {}", self.tolerate(failure)?)),
             None => {}
         }
@@ -165,7 +165,7 @@ impl Fetcher {
         Ok(())
     }
 
-    fn learn(&mut self, response: MetadataResponse) -> Result<(), String> {
+    fn learn(&mut self, response: MetadataResponse) {
         self.lookup_failure = None;
         let mut old = std::mem::take(&mut self.brokers);
         for listed in response.brokers {
@@ -176,12 +176,8 @@ impl Fetcher {
         }
         for topic in response.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            let error = ResponseError::try_from_code(topic.error_code);
-            if error.is_none() && topic.topic_id.is_nil() {
-                return Err(format!("topic '{name}' has no id"));
-            }
             // The assigner decides about a topic that was deleted or recreated.
-            if let Some(error) = error {
+            if let Some(error) = ResponseError::try_from_code(topic.error_code) {
                 self.cursors.values_mut().filter(|cursor| cursor.topic == name).for_each(|cursor| cursor.fail(error));
                 continue;
             }
@@ -190,14 +186,14 @@ impl Fetcher {
                 if cursor.topic_id.is_nil() {
                     cursor.topic_id = topic.topic_id;
                 }
-                if cursor.topic_id != topic.topic_id {
+                cursor.has_listed_id = !topic.topic_id.is_nil();
+                if cursor.has_listed_id && cursor.topic_id != topic.topic_id {
                     cursor.fail(ResponseError::InconsistentTopicId);
                     continue;
                 }
                 cursor.set_leader(Some(partition.leader_id.0).filter(|id| self.brokers.contains_key(id)), partition.leader_epoch);
             }
         }
-        Ok(())
     }
 
     fn receive(&mut self) -> Result<bool, String> {
@@ -206,16 +202,11 @@ impl Fetcher {
         for id in Vec::from_iter(in_turn.filter(|(_, broker)| broker.fetching().is_some()).map(|(id, _)| *id)) {
             let Some(broker) = self.brokers.get_mut(&id) else { continue };
             match broker.receive(wait + timeout) {
-                Ok(Some((response, requested))) => {
-                    if response
-                        .responses
-                        .iter()
-                        .flat_map(|topic| &topic.partitions)
-                        .any(|data| data.preferred_read_replica.0 >= 0)
-                    {
+                Ok(Some(fetched)) => {
+                    if fetched.answers.iter().any(|answer| answer.data.preferred_read_replica.0 >= 0) {
                         return Err("the brokers ask for fetches from followers".to_owned());
                     }
-                    self.accept(id, response, &requested);
+                    self.accept(id, fetched);
                     return Ok(true);
                 }
                 // Its partitions may have moved long before the request times out.
@@ -226,26 +217,23 @@ impl Fetcher {
         Ok(false)
     }
 
-    fn accept(&mut self, broker: i32, response: FetchResponse, requested: &Requested) {
+    fn accept(&mut self, broker: i32, fetched: Fetched) {
         (self.last_broker, self.failures_left) = (broker, None);
         self.responses += 1;
-        self.brokers.entry(broker).and_modify(|broker| broker.throttle(response.throttle_time_ms));
-        if let Some(error) = ResponseError::try_from_code(response.error_code) {
+        self.brokers.entry(broker).and_modify(|broker| broker.throttle(fetched.throttle_ms));
+        if let Some(error) = fetched.error {
             self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)).for_each(|cursor| cursor.fail(error));
         }
-        for topic in response.responses {
-            for data in topic.partitions {
-                let Some(&(number, offset)) = requested.get(&(topic.topic_id, data.partition_index)) else { continue };
-                let is_current = |cursor: &&mut Cursor| cursor.leader() == Some(broker) && cursor.offset() == offset;
-                let Some(cursor) = self.cursors.get_mut(&number).filter(is_current).filter(|one| one.is_active()) else {
-                    continue;
-                };
-                let chunk = cursor.accept(data, self.settings.rules);
-                if chunk.batches.is_some() {
-                    cursor.served = self.responses;
-                }
-                self.chunks.extend((!chunk.is_empty()).then_some((number, chunk)));
+        for Answer { number, offset, data } in fetched.answers {
+            let is_current = |cursor: &&mut Cursor| cursor.leader() == Some(broker) && cursor.offset() == offset;
+            let Some(cursor) = self.cursors.get_mut(&number).filter(is_current).filter(|one| one.is_active()) else {
+                continue;
+            };
+            let chunk = cursor.accept(data, self.settings.rules);
+            if chunk.batches.is_some() {
+                cursor.served = self.responses;
             }
+            self.chunks.extend((!chunk.is_empty()).then_some((number, chunk)));
         }
     }
 
@@ -261,7 +249,8 @@ impl Fetcher {
         let mut failures = Vec::new();
         for (id, cursors) in by_leader {
             let Some(broker) = self.brokers.get_mut(&id).filter(|broker| broker.may_fetch()) else { continue };
-            let sent = broker.fetch(&self.dialer, &self.wakeup, || request(cursors, &self.settings));
+            let sent =
+                broker.fetch(&self.dialer, &self.wakeup, |session, newest| request(session, newest, cursors, &self.settings));
             failures.extend(sent.err().map(|failure| (id, failure)));
         }
         failures.into_iter().try_for_each(|(id, failure)| self.lose(id, failure))
@@ -278,23 +267,11 @@ impl Fetcher {
     }
 }
 
-/// A broker fills its response in the order of the request, so the partitions that have waited longest come first.
-fn request(mut cursors: Vec<(u64, &Cursor)>, settings: &Settings) -> (FetchRequest, Requested) {
+/// A broker fills its response in the order of the request, so the partitions that have waited longest come first. Within a
+/// session it takes turns by itself.
+fn request(session: &mut Session, newest: i16, mut cursors: Vec<(u64, &Cursor)>, settings: &Settings) -> FetchRequest {
     cursors.sort_by_key(|(_, cursor)| cursor.served);
-    let (mut request, mut requested) = (settings.request.clone(), Requested::with_capacity(cursors.len()));
-    for run in cursors.chunk_by(|(_, a), (_, b)| a.topic_id == b.topic_id) {
-        let id = run[0].1.topic_id;
-        requested.extend(run.iter().map(|(number, cursor)| ((id, cursor.partition), (*number, cursor.offset()))));
-        let partitions = run.iter().map(|(_, cursor)| {
-            FetchPartition::default()
-                .with_partition(cursor.partition)
-                .with_current_leader_epoch(cursor.leader_epoch)
-                .with_fetch_offset(cursor.offset())
-                .with_partition_max_bytes(settings.partition_bytes_max)
-        });
-        request.topics.push(FetchTopic::default().with_topic_id(id).with_partitions(partitions.collect()));
-    }
-    (request, requested)
+    session.request(settings.request.clone(), &cursors, settings.partition_bytes_max, newest)
 }
 
 impl Feed for Fetcher {
@@ -374,7 +351,7 @@ mod tests {
             .with_topic_id(Uuid::from_u128(0xab))
             .with_partitions(vec![MetadataResponsePartition::default()]);
         let broker = MetadataResponseBroker::default().with_host(StrBytes::from_static_str("b")).with_port(1);
-        fetcher.learn(MetadataResponse::default().with_brokers(vec![broker]).with_topics(vec![topic])).unwrap();
+        fetcher.learn(MetadataResponse::default().with_brokers(vec![broker]).with_topics(vec![topic]));
         fetcher
     }
 
@@ -390,7 +367,7 @@ mod tests {
     fn a_throttling_broker_is_what_the_source_waits_for() {
         let mut fetcher = after_a_lookup("");
         let mut waits_after = |time_ms| {
-            fetcher.accept(0, FetchResponse::default().with_throttle_time_ms(time_ms), &Requested::new());
+            fetcher.accept(0, Fetched { throttle_ms: time_ms, ..Fetched::default() });
             (fetcher.waits_for(), fetcher.brokers[&0].may_fetch())
         };
         let reason = "partition t/0: broker b:1 throttles fetches, because a quota is exceeded";

@@ -11,7 +11,8 @@ use super::backoff::Backoff;
 use super::task::Task;
 use crate::protocol::Failure;
 use crate::protocol::connection::Connection;
-use crate::protocol::dialer::{Address, Dialer, METADATA_VERSION};
+use crate::protocol::dialer::{Address, Dialer};
+use crate::protocol::versions::METADATA_WITH_EPOCHS;
 use crate::source::wakeup::Wakeup;
 
 /// A connection serves further lookups for this long, since some services throttle logins. Then another broker is asked.
@@ -70,7 +71,12 @@ impl Lookup {
         self.task = Some(Task::start(&self.wakeup, move || {
             let address = address.ok_or_else(|| Failure::Unsupported("there is no bootstrap server".to_owned()))?;
             let mut connection = connection.map_or_else(|| dialer.connect(&address), Ok)?;
-            connection.call(&request, METADATA_VERSION, dialer.lookup_timeout()).map(|response| (connection, response))
+            let version = connection.versions.metadata;
+            let mut response = connection.call(&request, version, dialer.lookup_timeout())?;
+            if version < METADATA_WITH_EPOCHS {
+                response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|one| one.leader_epoch = -1);
+            }
+            Ok((connection, response))
         }));
     }
 

@@ -7,6 +7,7 @@ mod cursor;
 mod fetcher;
 mod lookup;
 mod queue;
+mod session;
 mod task;
 mod topic_check;
 
