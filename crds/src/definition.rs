@@ -128,6 +128,7 @@ mod tests {
             "self.autoscale.maxReplicas * (",
             "has(self.storage) == has(oldSelf.storage)",
             "has(self.storageClassName) == has(oldSelf.storageClassName)",
+            "!has(self.copies) || self.copies <= 1",
             "self.initialBackoffSeconds <= self.maxBackoffSeconds",
             "self.all(name, name.matches(",
             "has(self.snapshot) != has(self.uri)",
@@ -136,7 +137,7 @@ mod tests {
         ] {
             assert!(text.contains(rule), "{rule}");
         }
-        assert_eq!(text.matches("\"rule\":").count(), 23, "a rule without a line here");
+        assert_eq!(text.matches("\"rule\":").count(), 24, "a rule without a line here");
     }
 
     #[test]

@@ -717,6 +717,16 @@ spec:
                       restart. Defaults to true.
                     nullable: true
                     type: boolean
+                  copies:
+                    description: |-
+                      On how many workers' volumes each worker's state is kept, counting its own: 1 to 5, and at most one for each worker. With
+                      2 or more, the job survives a lost volume; with three or more workers, the others also take over from a lost one. Defaults
+                      to 1.
+                    format: int64
+                    maximum: 5.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   retention:
                     default: Retain
                     description: What happens to the volumes when the job is deleted.
@@ -747,6 +757,8 @@ spec:
                 x-kubernetes-validations:
                 - message: "storage.storageClassName can't change: volumes don't move between classes"
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName)
+                - message: "copies above 1 needs checkpoints: remove storage.copies or storage.checkpoints"
+                  rule: "!has(self.copies) || self.copies <= 1 || !has(self.checkpoints) || self.checkpoints"
               template:
                 description: |-
                   A PodTemplateSpec that is merged over the operator's: maps by key, and lists of named items by name. It cannot override
@@ -1866,6 +1878,14 @@ spec:
                     - definition
                     - revision
                     type: object
+                  copies:
+                    description: >-
+                      On how many volumes the workers keep each one's state. Absent for a job without
+                      copies.
+                    format: int64
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   count:
                     description: The number of workers of the deployed revision.
                     format: int64
@@ -1887,6 +1907,22 @@ spec:
                           description: UID of its volume claim.
                           nullable: true
                           type: string
+                        discarded:
+                          description: >-
+                            What the operator deletes because the worker's node or volume is lost. Set
+                            until the worker has taken its work back.
+                          nullable: true
+                          properties:
+                            claimUid:
+                              description: UID of its volume claim, unless another node can attach that volume.
+                              nullable: true
+                              type: string
+                            podUid:
+                              description: UID of its pod.
+                              type: string
+                          required:
+                          - podUid
+                          type: object
                         missingSince:
                           description: When the worker became unavailable.
                           format: date-time
@@ -1914,6 +1950,15 @@ spec:
                           format: date-time
                           nullable: true
                           type: string
+                        standbys:
+                          description: >-
+                            The ordinals of the other workers that had a current copy of its state when
+                            rows last flowed.
+                          items:
+                            format: int64
+                            minimum: 0.0
+                            type: integer
+                          type: array
                       type: object
                     type: array
                   ready:
