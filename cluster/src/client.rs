@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::COPY_MESSAGE_BYTES_MAX;
 use crate::context::Context;
 use crate::greeting::Process;
 use crate::peer::Peer;
@@ -65,16 +66,23 @@ pub(crate) struct Client {
     context: Arc<Context>,
     target: usize,
     connection: Slot,
+    timeout: Duration,
+    reply_bytes_max: usize,
 }
 
 impl Client {
     pub fn new(context: Arc<Context>, target: usize) -> Self {
-        Self { context, target, connection: Arc::default() }
+        Self { timeout: context.timeout, reply_bytes_max: SMALL_BODY_BYTES_MAX, context, target, connection: Arc::default() }
     }
 
     /// The connection for greetings and votes. Greetings keep it open, so an election needs no TLS handshake.
     pub fn control(context: Arc<Context>, target: usize) -> Self {
-        Self { connection: context.peers[target].control.clone(), context, target }
+        Self { connection: context.peers[target].control.clone(), ..Self::new(context, target) }
+    }
+
+    /// These requests wait for the peer's disk.
+    pub fn for_copies(context: Arc<Context>, target: usize, connection: Slot) -> Self {
+        Self { timeout: context.fault_timeout(), reply_bytes_max: COPY_MESSAGE_BYTES_MAX, context, target, connection }
     }
 
     pub fn to_control(&self) -> Self {
@@ -92,7 +100,7 @@ impl Client {
     /// Sends a request, and returns the body of a successful reply.
     pub async fn post(&self, path: &'static str, body: Bytes) -> Result<Bytes, RequestError> {
         let mut slot = self.connection.clone().lock_owned().await;
-        let (context, target) = (self.context.clone(), self.target);
+        let Self { context, target, timeout: time_max, reply_bytes_max, .. } = self.clone();
         // openraft cancels a slow request. It goes on in a task of its own, as cancelling it would close the connection.
         let task = tokio::spawn(async move {
             let mut processes = context.peers[target].process.subscribe();
@@ -102,13 +110,13 @@ impl Client {
                     // A request to an earlier process may hang, and every request is safe to repeat.
                     tokio::select! {
                         biased;
-                        result = exchange(&context, target, process, &mut slot, path, body.clone()) => return result,
+                        result = exchange(&context, target, process, &mut slot, path, body.clone(), reply_bytes_max) => return result,
                         _ = processes.changed() => {}
                     }
                 }
             };
-            let result = timeout(context.timeout + transfer_time(body.len()), attempts).await;
-            result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {:?}", context.timeout))))
+            let result = timeout(time_max + transfer_time(body.len()), attempts).await;
+            result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {time_max:?}"))))
         });
         task.await.map_err(|error| RequestError::from_error(&error))?
     }
@@ -122,6 +130,7 @@ async fn exchange(
     slot: &mut Option<Connection>,
     path: &str,
     body: Bytes,
+    reply_bytes_max: usize,
 ) -> Result<Bytes, RequestError> {
     let mut connection = match slot.take().filter(|connection| connection.process == process && !connection.sender.is_closed()) {
         Some(connection) => connection,
@@ -130,7 +139,7 @@ async fn exchange(
             Connection { sender, process, _task: task }
         }
     };
-    let (status, reply) = send(&mut connection.sender, request(context, target, path), body).await?;
+    let (status, reply) = send(&mut connection.sender, request(context, target, path), body, reply_bytes_max).await?;
     // After a refusal the name is resolved again: the address may belong to another pod by now.
     *slot = (status != StatusCode::FORBIDDEN).then_some(connection);
     if status == StatusCode::OK { Ok(reply) } else { Err(RequestError::Other(format!("it answered {status}"))) }
@@ -145,11 +154,16 @@ pub(crate) fn request(context: &Context, target: usize, path: &str) -> http::req
     }
 }
 
-async fn send(sender: &mut Sender, request: http::request::Builder, body: Bytes) -> Result<(StatusCode, Bytes), RequestError> {
+async fn send(
+    sender: &mut Sender,
+    request: http::request::Builder,
+    body: Bytes,
+    reply_bytes_max: usize,
+) -> Result<(StatusCode, Bytes), RequestError> {
     let request = request.body(Full::new(body)).map_err(|error| RequestError::from_error(&error))?;
     sender.ready().await.map_err(|error| RequestError::from_error(&error))?;
     let (head, body) = sender.send_request(request).await.map_err(|error| RequestError::from_error(&error))?.into_parts();
-    let body = Limited::new(body, SMALL_BODY_BYTES_MAX).collect().await.map_err(|error| RequestError::from_error(&*error))?;
+    let body = Limited::new(body, reply_bytes_max).collect().await.map_err(|error| RequestError::from_error(&*error))?;
     Ok((head.status, body.to_bytes()))
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::TlsProvider;
+use crate::{CopyStore, TlsProvider};
 
 /// The default of [`Config::link_timeout`].
 pub const LINK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -29,10 +29,15 @@ pub struct Config {
     pub checkpoint: u64,
     /// How long a peer may be silent before its link is lost and it counts as missing.
     pub link_timeout: Duration,
-    /// Set if the job's state is in a bucket: how long a worker may be gone before another one gets its seat. A volume that was
+    /// Set if the job's state is in a bucket or has copies: how long a worker may be gone before another one gets its seat. A volume that was
     /// emptied or is outdated then makes the workers form a new group, see [`Node::renew`](crate::Node::renew).
     pub failover_timeout: Option<Duration>,
-    /// With failover: the bucket has a checkpoint of this start, so no worker needs files that were prepared for it. A majority
+    /// How long a worker that answers may have a [`Fault`](crate::Fault), and may take to store a copy. By default that is the
+    /// failover timeout, but at least a few seconds.
+    pub fault_timeout: Option<Duration>,
+    /// Set if the workers keep copies of each other's volumes.
+    pub copies: Option<Arc<dyn CopyStore>>,
+    /// With failover: there is a checkpoint of this start, so no worker needs files that were prepared for it. A majority
     /// may then form the group, and take over from the rest.
     pub is_start_committed: bool,
     /// The other workers; `None` if this is the only one.
@@ -54,6 +59,8 @@ impl Config {
             checkpoint: 0,
             link_timeout: LINK_TIMEOUT_DEFAULT,
             failover_timeout: None,
+            fault_timeout: None,
+            copies: None,
             is_start_committed: false,
             peers: None,
             snapshot_entries: SNAPSHOT_ENTRIES,
@@ -68,7 +75,7 @@ impl Config {
             peers.listener.try_clone().map(|listener| Peers { addresses, listener, tls, ..*peers })
         });
         let (job_uid, build, directory) = (self.job_uid.clone(), self.build.clone(), self.directory.clone());
-        Ok(Self { job_uid, build, directory, peers: peers.transpose()?, ..*self })
+        Ok(Self { job_uid, build, directory, copies: self.copies.clone(), peers: peers.transpose()?, ..*self })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::raft::{Raft, Store, is_quorum};
 use crate::volume::Group;
-use crate::{Error, Readiness, Status, TlsProvider, lock};
+use crate::{CopyStore, Error, Readiness, Status, TlsProvider, lock};
 
 /// What a worker says about its peers is up to a few greetings old.
 const FAULT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
@@ -29,9 +30,13 @@ pub(crate) struct Context {
     pub timeout: Duration,
     /// `None` if seats don't move.
     pub failover_timeout: Option<Duration>,
+    pub fault_timeout: Option<Duration>,
+    pub copies: Option<Arc<dyn CopyStore>>,
     /// See [`Config::is_start_committed`](crate::Config::is_start_committed).
     pub was_start_committed: bool,
     pub readiness: Mutex<Readiness>,
+    /// See [`Node::hand_over`](crate::Node::hand_over).
+    pub is_leaving: AtomicBool,
     pub health: Mutex<Health>,
     pub snapshot_entries: u64,
     pub election_ms: (u64, u64),
@@ -64,7 +69,7 @@ impl Context {
 
     /// See [`Node::fault_timeout`](crate::Node::fault_timeout).
     pub fn fault_timeout(&self) -> Duration {
-        self.failover_timeout.unwrap_or_default().max(FAULT_TIMEOUT_MIN)
+        self.fault_timeout.unwrap_or_else(|| self.failover_timeout.unwrap_or_default().max(FAULT_TIMEOUT_MIN))
     }
 
     /// Whether the job has failover, and a checkpoint since its start, in this group or an earlier one.

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,9 @@ pub(crate) async fn assign_seats<F: Future>(
                 peer.state().answer.as_ref().map(|answer| said(&answer.greeting)).unwrap_or_default()
             };
             let is_absent = context.group.get().is_some_and(|group| group.volumes[peer.ordinal] == Group::ABSENT);
-            let is_lost = is_absent || peer.state().last_ready.max(awake_since).elapsed() >= failover_timeout;
+            let is_leaving =
+                if peer.ordinal == own { context.is_leaving.load(Ordering::Relaxed) } else { peer.state().is_leaving };
+            let is_lost = is_absent || is_leaving || peer.state().last_ready.max(awake_since).elapsed() >= failover_timeout;
             (ready.unwrap_or(if is_lost { Presence::Lost } else { Presence::Away }), report)
         };
         let (mut workers, reports): (Vec<_>, Vec<_>) = context.peers.iter().map(see).unzip();
@@ -85,7 +88,9 @@ pub(crate) async fn assign_seats<F: Future>(
         let is_cut_off = excluded.iter().any(|(worker, fault)| *worker == own && matches!(fault, Fault::Link(_)))
             && reports.iter().any(|report| report.unreachable.contains(&own));
         lock(&context.status).excluded = excluded;
-        if let Some(proposal) = state.next_assignment(&workers) {
+        let has_copy = |seat, worker| context.copies.as_ref().is_some_and(|copies| copies.has_copy(seat, worker));
+        let next = state.next_assignment_by(&workers, &has_copy);
+        if let Some(proposal) = next {
             // The next poll shows whether it was committed.
             let _ = timeout(COMMIT_TIMEOUT, commit(proposal)).await;
         } else if is_cut_off {

@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -62,6 +63,7 @@ pub(crate) struct Greeting {
     runs_raft: bool,
     has_lost_state: bool,
     pub readiness: Readiness,
+    is_leaving: bool,
     pub report: Report,
     /// See [`Status::excluded`](crate::Status::excluded). Only the leader's counts.
     excluded: Vec<(usize, Fault)>,
@@ -110,6 +112,7 @@ fn greeting(context: &Context) -> Greeting {
         runs_raft: context.raft.get().is_some(),
         has_lost_state: matches!(context.failure.get(), Some(Error::StateLost(_))),
         readiness: *lock(&context.readiness),
+        is_leaving: context.is_leaving.load(Ordering::Relaxed),
         report,
         excluded,
     }
@@ -191,6 +194,9 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
         Err(error) => {
             // It may exit before this worker greets it.
             let mut state = peer.state();
+            if state.silent_since.is_some() {
+                peer.greet.notify_one();
+            }
             if state.answer.is_none() || known == Some(theirs.process) {
                 (state.answer, state.refusal) = (None, Some(error.clone()));
             }
@@ -267,6 +273,7 @@ fn take_reply(context: &Context, peer: &Peer, reply: Result<Bytes, RequestError>
             if answer.greeting.readiness != Readiness::Starting {
                 state.last_ready = Instant::now();
             }
+            state.is_leaving = answer.greeting.is_leaving;
             if state.answer.replace(answer).is_none() {
                 tracing::info!("worker {ordinal} is reachable");
             }

@@ -4,6 +4,7 @@
 //!                      ┌─ greetings ─▶ form the group, check volumes, find missing peers
 //! peer port (mTLS) ────┼─ Raft RPC ──▶ openraft ──▶ State        thread "raft"
 //!                      │                  └───────▶ Wal          thread "raft-log"
+//!                      ├─ copies ────▶ CopyStore                 threads "raft-io"
 //!                      └─ upgrade ───▶ frames                    threads "links"
 //! ```
 //! Start with [`Node::start`]. `docs/design/cluster.md` describes the protocol.
@@ -11,6 +12,7 @@
 mod client;
 mod config;
 mod context;
+mod copies;
 mod error;
 mod failover;
 mod formation;
@@ -32,6 +34,7 @@ mod tests;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use config::{Config, LINK_TIMEOUT_DEFAULT, Peers};
+pub use copies::{COPY_MESSAGE_BYTES_MAX, CopyStore};
 pub use error::Error;
 pub use failover::Readiness;
 pub use health::{Fault, Health};

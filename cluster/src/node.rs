@@ -21,7 +21,7 @@ use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::server::Server;
 use crate::volume::Volume;
-use crate::{Config, Error, Health, Readiness, Role, Status, formation, lock, raft, random};
+use crate::{Config, Error, Health, Readiness, Role, Status, copies, formation, lock, raft, random};
 
 /// How long a shutdown waits for pending proposals and queued frames.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -99,6 +99,27 @@ impl Node {
         if std::mem::replace(&mut *lock(&self.context.readiness), readiness) != readiness {
             self.context.others().for_each(|peer| peer.greet.notify_one());
         }
+    }
+
+    /// Tells the leader to give this process's seat to another at once, as it is about to exit.
+    pub fn hand_over(&self) {
+        self.context.is_leaving.store(true, Ordering::Relaxed);
+        self.set_readiness(Readiness::Starting);
+    }
+
+    /// Sends a message to the [`CopyStore`](crate::CopyStore) of another worker, and returns at once.
+    #[must_use]
+    pub fn send_to_copies(&self, worker: usize, message: Vec<u8>) -> mpsc::Receiver<Result<Vec<u8>, String>> {
+        match self.network.runtime().filter(|_| worker < self.context.peers.len()) {
+            Some(runtime) => copies::send(&self.context, runtime, worker, message),
+            None => mpsc::channel().1,
+        }
+    }
+
+    /// Whether nothing answers at a worker's address.
+    #[must_use]
+    pub fn is_silent(&self, worker: usize) -> bool {
+        self.context.peers.get(worker).is_none_or(|peer| peer.is_silent_for(Duration::ZERO))
     }
 
     /// Follows workers that have moved; `addresses` is as in [`Peers`](crate::Peers).
@@ -237,6 +258,9 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         checkpoint: config.checkpoint,
         timeout: config.link_timeout,
         failover_timeout: config.failover_timeout,
+        fault_timeout: config.fault_timeout,
+        copies: config.copies,
+        is_leaving: false.into(),
         was_start_committed: config.is_start_committed,
         readiness: Mutex::default(),
         health: Mutex::default(),

@@ -20,6 +20,7 @@ pub(crate) struct Peer {
     /// One DNS lookup at a time: they block a thread, and cannot be cancelled.
     pub lookup: Arc<Semaphore>,
     pub control: Slot,
+    pub idle_for_copies: Mutex<Vec<Slot>>,
     state: Mutex<PeerState>,
 }
 
@@ -40,6 +41,8 @@ pub(crate) struct PeerState {
     pub last_seen: SystemTime,
     /// When it last answered that it is ready, or else when this node started.
     pub last_ready: Instant,
+    /// Its last answer said that it is about to exit.
+    pub is_leaving: bool,
     /// Since when nothing answers at its address.
     pub silent_since: Option<Instant>,
     pub last_error: Option<String>,
@@ -64,6 +67,7 @@ impl Peer {
             runs_raft: false,
             last_seen: SystemTime::now(),
             last_ready: Instant::now(),
+            is_leaving: false,
             silent_since: None,
             last_error: None,
             refusal: None,
@@ -72,7 +76,15 @@ impl Peer {
             known_commit: 0,
         };
         let (process, lookup) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
-        Self { ordinal, process, greet: Notify::new(), lookup, control: Slot::default(), state: Mutex::new(state) }
+        Self {
+            ordinal,
+            process,
+            greet: Notify::new(),
+            lookup,
+            control: Slot::default(),
+            idle_for_copies: Mutex::default(),
+            state: Mutex::new(state),
+        }
     }
 
     pub fn state(&self) -> MutexGuard<'_, PeerState> {

@@ -21,6 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::client::{RequestError, Stream};
 use crate::context::Context;
+use crate::copies::{COPY_MESSAGE_BYTES_MAX, COPY_REQUESTS_MAX};
 use crate::links::LinkNetwork;
 use crate::raft::message::{self, REQUEST_BYTES_MAX};
 use crate::raft::rpc;
@@ -29,6 +30,7 @@ use crate::{Error, TlsProvider, greeting};
 
 pub(crate) const GREETING_PATH: &str = "/greeting";
 pub(crate) const RAFT_PATH: &str = "/raft";
+pub(crate) const COPIES_PATH: &str = "/copies";
 pub(crate) const LINK_PATH: &str = "/link";
 pub(crate) const GROUP_HEADER: &str = "tiderace-group";
 pub(crate) const TARGET_HEADER: &str = "tiderace-to";
@@ -37,12 +39,12 @@ pub(crate) const SEAT_HEADER: &str = "tiderace-seat";
 pub(crate) const RUN_HEADER: &str = "tiderace-run";
 pub(crate) const LINK_PROTOCOL: &str = "tiderace-link";
 
-/// The maximum size of a greeting, and of any reply.
+/// The maximum size of a greeting, and of any reply other than for copies.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of connections that haven't finished their TLS handshake.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
-/// The maximum number of HTTP connections of workers. Each needs up to six.
-const CONNECTIONS_MAX: usize = 16 * tiderace_protocol::WORKERS_MAX;
+/// The maximum number of HTTP connections of workers. Each needs up to six, and some for copies.
+const CONNECTIONS_MAX: usize = 24 * tiderace_protocol::WORKERS_MAX;
 /// A connection without a request is closed after this time, as its peer may be gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after `accept` has failed, usually for lack of file descriptors.
@@ -58,13 +60,15 @@ pub(crate) struct Server {
     network: Arc<LinkNetwork>,
     tls: Arc<dyn TlsProvider>,
     connections: Semaphore,
+    copy_requests: Arc<Semaphore>,
 }
 
 type Reply = Response<Full<Bytes>>;
 
 impl Server {
     pub fn new(context: Arc<Context>, network: Arc<LinkNetwork>, tls: Arc<dyn TlsProvider>) -> Arc<Self> {
-        Arc::new(Self { context, network, tls, connections: Semaphore::new(CONNECTIONS_MAX) })
+        let copy_requests = Arc::new(Semaphore::new(COPY_REQUESTS_MAX));
+        Arc::new(Self { context, network, tls, connections: Semaphore::new(CONNECTIONS_MAX), copy_requests })
     }
 
     pub async fn run(self: Arc<Self>, listener: TcpListener) -> Infallible {
@@ -142,6 +146,16 @@ impl Server {
                 let raft = self.context.raft.get().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
                 let answer = rpc::answer(raft, request).await.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
                 Ok(reply(StatusCode::OK, serde_json::to_vec(&answer).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?.into()))
+            }
+            COPIES_PATH => {
+                if parse_header(&request, TARGET_HEADER) != Some(self.context.identity.ordinal) {
+                    return Err(StatusCode::FORBIDDEN);
+                }
+                let store = self.context.copies.clone().ok_or(StatusCode::FORBIDDEN)?;
+                let permit = self.copy_requests.clone().try_acquire_owned().map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+                let body = self.read_body(request.into_body(), COPY_MESSAGE_BYTES_MAX, address).await?;
+                let answer = tokio::task::spawn_blocking(move || (store.answer(&body), permit).0).await;
+                Ok(reply(StatusCode::OK, answer.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?.into()))
             }
             LINK_PATH => {
                 self.check_group(&request, address)?;

@@ -7,6 +7,8 @@
 //! This crate is internal, and may change with any release. See `docs/design/runner.md`.
 #![doc(hidden)]
 
+#[cfg(feature = "cluster")]
+pub mod copies;
 mod events;
 #[cfg(feature = "cluster")]
 pub mod group;
@@ -29,4 +31,11 @@ use tiderace_base::error::{Diagnostic, Diagnostics};
 /// For a caller that reports one error.
 pub fn first_error(errors: Diagnostics) -> Diagnostic {
     errors.0.into_iter().next().unwrap_or_else(|| Diagnostic::internal("cannot plan the job"))
+}
+
+/// `worker 1`, or `workers 1, 2`.
+#[cfg(feature = "cluster")]
+fn workers_text(ordinals: &[usize]) -> String {
+    let list: Vec<String> = ordinals.iter().map(ToString::to_string).collect();
+    format!("{} {}", if list.len() == 1 { "worker" } else { "workers" }, list.join(", "))
 }

@@ -56,6 +56,10 @@ impl LinkNetwork {
         Self { context, runtime, expected, closed: CancellationToken::new(), tasks, counters: Arc::default() }
     }
 
+    pub fn runtime(&self) -> Option<&Handle> {
+        self.runtime.as_ref()
+    }
+
     /// Returns where to hand the connection of the seat `source` to the seat `target` for this run, at most once.
     pub async fn claim(&self, run: u64, source: usize, target: usize) -> Option<oneshot::Sender<OnUpgrade>> {
         let mut seats = self.expected.subscribe();

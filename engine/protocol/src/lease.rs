@@ -1,7 +1,7 @@
-//! Which process does each worker's part of a job whose volumes are in a bucket, where any process can read them.
+//! Which process does each worker's part of a job whose volumes are in a bucket, or have copies on other workers.
 //!
 //! A worker's part, with its cores, vnodes, partitions and outbox, is its *seat*. A lease has no time limit: it ends when the log
-//! has the next one, and the bucket and the sinks fence a holder that doesn't know yet.
+//! has the next one, and the bucket or the copies, and the sinks, fence a holder that doesn't know yet.
 
 use crate::{Command, Outcome, Phase, Proposal, State, StopReason, Ticket};
 
@@ -38,6 +38,12 @@ impl State {
     /// The lease that the leader should propose next, given the presence of each worker.
     #[must_use]
     pub fn next_assignment(&self, workers: &[Presence]) -> Option<Proposal> {
+        self.next_assignment_by(workers, &|_, _| false)
+    }
+
+    /// Like [`Self::next_assignment`]. A lost seat goes to a worker for which `has_copy(seat, worker)` holds, if there is one.
+    #[must_use]
+    pub fn next_assignment_by(&self, workers: &[Presence], has_copy: &dyn Fn(usize, usize) -> bool) -> Option<Proposal> {
         // A move would cost the run its last checkpoint.
         if self.stop.is_some() {
             return None;
@@ -54,7 +60,8 @@ impl State {
                 *presence == Presence::Lost && !lease.is_some_and(|lease| can_stay(&lease, workers))
             };
             let (seat, _) = seats().find(|(_, (presence, lease))| self.allows_takeover() && is_orphan(presence, lease))?;
-            self.least_loaded(workers).map(|(worker, process)| (seat, worker, process))
+            self.best_heir(workers, |worker| has_copy(seat.into(), worker.into()))
+                .map(|(worker, process)| (seat, worker, process))
         };
         let (seat, worker, process) = returned.or_else(taken_over)?;
         let lease = Lease { number: self.lease_number(usize::from(seat)) + 1, worker, process };
@@ -74,14 +81,14 @@ impl State {
         self.has_checkpointed && !(self.phase == Phase::Join && has_ended)
     }
 
-    fn least_loaded(&self, workers: &[Presence]) -> Option<(u16, u64)> {
+    fn best_heir(&self, workers: &[Presence], has_copy: impl Fn(u16) -> bool) -> Option<(u16, u64)> {
         let willing = (0..).zip(workers).filter_map(|(worker, presence)| match *presence {
             Presence::Ready { process, takes_guests: true } => Some((worker, process)),
             _ => None,
         });
         // The last of equal ones, as worker 0 alone serves some sources and sinks.
         let seats_of = |worker: u16| self.leases.iter().flatten().filter(|lease| lease.worker == worker).count();
-        willing.min_by_key(|(worker, _)| (seats_of(*worker), u16::MAX - *worker))
+        willing.min_by_key(|(worker, _)| (!has_copy(*worker), seats_of(*worker), u16::MAX - *worker))
     }
 }
 

@@ -141,12 +141,13 @@ impl Group {
 
     /// With failover, replaces a node whose group has been given up. Returns any other failure of the node.
     pub(super) fn renew(&self) -> Result<(), Diagnostic> {
+        self.failure_of_copies().map_or(Ok(()), Err)?;
         let node = self.node();
         let Some(failure) = node.failure() else { return Ok(()) };
         let renewed = node.renew().and_then(|renewed| renewed.ok_or_else(|| failure.clone()));
         let renewed = Arc::new(renewed.map_err(|error| diagnostic(&error))?);
-        tracing::warn!("forming a new Raft group, which resumes from the bucket: {failure}");
-        *self.node.write().unwrap_or_else(PoisonError::into_inner) = renewed;
+        tracing::warn!("forming a new Raft group, which resumes from the last checkpoint: {failure}");
+        *self.node.node.write().unwrap_or_else(PoisonError::into_inner) = renewed;
         Ok(())
     }
 }

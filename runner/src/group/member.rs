@@ -1,5 +1,6 @@
 //! One worker's part in the runs of a group, for as long as this process holds its lease.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -8,24 +9,27 @@ use std::thread;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_planner::plan::JobPlan;
-use tiderace_runtime::runtime::remote::WorkingDirectory;
+use tiderace_runtime::runtime::remote::{StorageProbe, WorkingDirectory};
 use tiderace_runtime::runtime::{Job, Worker};
 
 use super::leases::Leases;
-use super::output_folders::WORKERS_MIN;
-use super::{Group, OutputFolders, build, self_check, standby, workers_text};
+use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, self_check, standby};
+use crate::copies::Claim;
 use crate::runner::{self, IDLE_POLL_INTERVAL, Membership};
-use crate::{Events, Run, RunEnd, Runner, StopSignal};
+use crate::{Events, Run, RunEnd, Runner, StopSignal, workers_text};
 
 /// How often, under one lease, a worker may find that another process has written to its volume in the bucket. Its predecessor
 /// does so only for a moment; another job on the same prefix would never stop.
 const OVERWRITES_MAX: u32 = 3;
 
+/// The file in the working directory that shows whether the volume can be written.
+const PROBE_FILE: &str = ".probe";
+
 /// A process in its job's group.
 pub struct Member<'a> {
     pub group: &'a Group,
-    /// Plans the job anew. Sources, sinks and views remember their run, so each run has a plan of its own.
-    pub plan: &'a (dyn Fn() -> Result<JobPlan> + Sync),
+    /// Plans the job anew for a worker. Sources, sinks and views remember their run, so each run has a plan of its own.
+    pub plan: &'a (dyn Fn(usize) -> Result<JobPlan> + Sync),
     /// No run starts unless all workers have the same.
     pub plan_hash: &'a str,
     /// Whether a run must not begin without a checkpoint.
@@ -34,10 +38,10 @@ pub struct Member<'a> {
     pub failover: Option<Failover<'a>>,
 }
 
-/// What a member with checkpoints in a bucket needs to take over from others, and to come back after they have.
+/// What a member with checkpoints in a bucket, or with copies, needs to take over from others, and to come back after they have.
 pub struct Failover<'a> {
-    /// The local copy of its own checkpoints.
-    pub mirror: &'a WorkingDirectory,
+    /// The local copy of its own checkpoints in the bucket; `None` with [copies](Group::copies).
+    pub mirror: Option<&'a WorkingDirectory>,
     /// Its working directory, which takes copies of other workers' checkpoints.
     pub work: &'a Path,
     pub output: &'a OutputFolders,
@@ -52,10 +56,20 @@ impl Runner<'_> {
     pub fn run_as(&self, member: &Member<'_>, plan: JobPlan, events: &mut dyn Events) -> Result<(RunEnd, Option<Run>)> {
         let (group, failover) = (member.group, member.failover.as_ref());
         failover.into_iter().for_each(|failover| standby::prepare(group, failover));
-        group.announce();
         thread::scope(|scope| {
-            let (_checking, end) = mpsc::channel();
-            if let Some(probe) = failover.filter(|_| group.workers >= WORKERS_MIN).and_then(|failover| failover.mirror.probe()) {
+            let ((_checking, end), (_maintaining, maintenance_end)) = (mpsc::channel(), mpsc::channel());
+            if let Some(copies) = &group.copies {
+                let maintain = move || maintenance::run(group, copies, &maintenance_end);
+                let spawned = thread::Builder::new().name("copies".to_owned()).spawn_scoped(scope, maintain);
+                spawned.map_err(|error| Diagnostic::internal(format!("cannot start a thread to check copies: {error}")))?;
+            }
+            self.wait_for_repair(group, events)?;
+            group.announce();
+            let probe = |failover: &Failover<'_>| match failover.mirror {
+                Some(mirror) => mirror.probe(),
+                None => Some(StorageProbe::of_volume(failover.work.join(PROBE_FILE))),
+            };
+            if let Some(probe) = failover.filter(|_| group.workers >= WORKERS_MIN).and_then(probe) {
                 let check = move || self_check::run(group, probe, &end);
                 let spawned = thread::Builder::new().name("self-check".to_owned()).spawn_scoped(scope, check);
                 spawned.map_err(|error| Diagnostic::internal(format!("cannot start a thread to check this worker: {error}")))?;
@@ -69,14 +83,27 @@ impl Runner<'_> {
                 for ordinal in leases.numbers.keys().copied().filter(|ordinal| running.insert(*ordinal)) {
                     standby::spawn(scope, &self.options, member, failover, ordinal);
                 }
-                failover.mirror.catch_up(group.state().has_checkpointed, failover.progress)
+                failover.mirror.map_or(Ok(()), |mirror| mirror.catch_up(group.state().has_checkpointed, failover.progress))
             };
-            let mut own = LeaseHolder::new(member, group.ordinal, failover.map(|failover| failover.mirror), &mut before_run);
+            let mut own = LeaseHolder::new(member, group.ordinal, failover.and_then(|failover| failover.mirror), &mut before_run);
             own.unused_plan = Some(plan);
             let ended = self.run(&mut own, events);
             group.stop_takeovers();
             ended
         })
+    }
+
+    /// A worker that takes its seat back before its volume is current would stop the job until it has fetched the rest.
+    fn wait_for_repair(&self, group: &Group, events: &mut dyn Events) -> Result<()> {
+        let (Some(copies), events, failure) = (group.copies(), RefCell::new(events), RefCell::new(None)) else { return Ok(()) };
+        let is_cancelled = || {
+            events.borrow_mut().idle();
+            self.stop.is_requested() || group.renew().map_err(|error| failure.replace(Some(error))).is_err()
+        };
+        match copies.wait_for_repair(&*group.node, group.takeover_time(), &is_cancelled) {
+            Err(error) if error.code == Code::RunInterrupted => failure.take().map_or(Ok(()), Err),
+            waited => waited,
+        }
     }
 }
 
@@ -93,6 +120,10 @@ pub(super) struct LeaseHolder<'a> {
     pub identity: Option<((u64, u64), Worker)>,
     /// See [`OVERWRITES_MAX`].
     overwrites: u32,
+    /// With copies: its right to the seat's files, and the lease that it was taken under.
+    claim: Option<((u64, u64), Claim)>,
+    /// A run under this lease could not read those files.
+    suspected: Option<(u64, u64)>,
 }
 
 impl<'a> LeaseHolder<'a> {
@@ -103,7 +134,18 @@ impl<'a> LeaseHolder<'a> {
         before_run: &'a mut dyn FnMut(&Leases) -> Result<()>,
     ) -> Self {
         let (unused_plan, joined_with, identity) = Default::default();
-        Self { member, ordinal, mirror, before_run, unused_plan, joined_with, identity, overwrites: 0 }
+        Self {
+            member,
+            ordinal,
+            mirror,
+            before_run,
+            unused_plan,
+            joined_with,
+            identity,
+            overwrites: 0,
+            claim: None,
+            suspected: None,
+        }
     }
 
     /// A process waits for its own lease, which without failover it always holds, but not for that of another worker.
@@ -115,6 +157,7 @@ impl<'a> LeaseHolder<'a> {
             }
             self.joined_with = group.leases();
             let lease = self.joined_with.of(self.ordinal);
+            self.claim.take_if(|(known, claim)| Some(*known) != lease || claim.is_superseded());
             if lease.is_some() || !is_own {
                 return Ok(lease);
             }
@@ -123,14 +166,35 @@ impl<'a> LeaseHolder<'a> {
         }
         Ok(None)
     }
+
+    /// With copies, waits until this process has the seat's files. Returns false if its leases have changed first.
+    fn claim_files(&mut self, lease: (u64, u64), stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
+        let (group, events) = (self.member.group, RefCell::new(events));
+        let Some(copies) = group.copies().filter(|_| self.claim.is_none()) else { return Ok(true) };
+        let is_cancelled = || {
+            events.borrow_mut().idle();
+            stop.is_requested() || self.must_abort()
+        };
+        match Claim::take(copies, group.node.clone(), self.ordinal, self.suspected == Some(lease), &is_cancelled) {
+            Ok(claim) => self.claim = Some((lease, claim)),
+            Err(error) if error.code == Code::RunInterrupted => {}
+            Err(error) => return Err(error),
+        }
+        Ok(self.claim.is_some())
+    }
 }
 
 impl Membership for LeaseHolder<'_> {
     fn start(&mut self, runner: &Runner<'_>, events: &mut dyn Events) -> Result<Option<Run>> {
-        let Some(lease) = self.await_lease(runner.stop, events)? else { return Ok(None) };
-        (self.before_run)(&self.joined_with)?;
+        let lease = loop {
+            let Some(lease) = self.await_lease(runner.stop, events)? else { return Ok(None) };
+            (self.before_run)(&self.joined_with)?;
+            if self.claim_files(lease, runner.stop, events)? {
+                break lease;
+            }
+        };
         let (member, ordinal) = (self.member, self.ordinal);
-        let plan = self.unused_plan.take().map_or_else(|| events.replanning().and_then(|()| (member.plan)()), Ok)?;
+        let plan = self.unused_plan.take().map_or_else(|| events.replanning().and_then(|()| (member.plan)(ordinal)), Ok)?;
         plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
         if self.identity.take_if(|(known, _)| *known != lease).is_some() {
             self.overwrites = 0;
@@ -141,6 +205,7 @@ impl Membership for LeaseHolder<'_> {
             let worker = worker.with_plan(&build(), member.plan_hash).with_job_uid(member.job_uid.clone());
             (lease, worker.expecting_checkpoint(member.expects_checkpoint))
         });
+        let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
         // The workers in this process share its memory and its CPUs.
         let (mut options, shares) = (runner.options.clone(), self.joined_with.numbers.len());
         (options.memory_bytes, options.pin) = (options.memory_bytes / shares, options.pin && shares == 1);
@@ -160,10 +225,14 @@ impl Membership for LeaseHolder<'_> {
     fn end_of(&mut self, job: &Job, stop: &StopSignal) -> RunEnd {
         let (group, ordinal, before) = (self.member.group, self.ordinal, &self.joined_with);
         let end = group.end_of(job, || stop.is_requested());
-        let Some(mirror) = self.mirror else { return end };
+        if !group.has_failover() {
+            return end;
+        }
         let now = group.leases();
         let is_held = now.of(ordinal) == before.of(ordinal);
         if job.has_stuck_threads() {
+            // No other worker may copy from files that can still change, or into them.
+            std::mem::forget(self.claim.take());
             // The process must end, but what the run has made of a lost lease, such as an outdated volume, is not the cause.
             let error = Diagnostic::new(
                 Code::RunInterrupted,
@@ -176,6 +245,7 @@ impl Membership for LeaseHolder<'_> {
                 end => end,
             };
         }
+        let is_behind = |mirror: &WorkingDirectory| mirror.is_behind(&standby::log).unwrap_or(false);
         RunEnd::Interrupted(match end {
             // The next run reports a failure of the node, unless it can be renewed.
             RunEnd::Failed(_) if !is_held => format!("this process no longer runs worker {ordinal}"),
@@ -186,7 +256,15 @@ impl Membership for LeaseHolder<'_> {
                 group.pause_takeovers(&error);
                 "the state of several workers does not fit into the memory of one".to_owned()
             }
-            RunEnd::Failed(error) if self.overwrites < OVERWRITES_MAX && mirror.is_behind(&standby::log).unwrap_or(false) => {
+            RunEnd::Failed(error)
+                if matches!(error.code, Code::CheckpointDamaged | Code::StateLost)
+                    && group.copies().is_some_and(|copies| !copies.standbys(ordinal).is_empty())
+                    && self.suspected != before.of(ordinal) =>
+            {
+                (self.suspected, self.claim) = (before.of(ordinal), None);
+                format!("fetching the state of worker {ordinal} from another copy: {}", error.message)
+            }
+            RunEnd::Failed(error) if self.overwrites < OVERWRITES_MAX && self.mirror.is_some_and(is_behind) => {
                 self.overwrites += 1;
                 format!("another process has run worker {ordinal} meanwhile: {}", error.message)
             }

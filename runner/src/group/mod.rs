@@ -2,17 +2,19 @@
 
 mod certificates;
 mod leases;
+mod maintenance;
 mod member;
 mod output_folders;
 mod self_check;
 mod standby;
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_cluster::{Config, Node, PeerStatus, Status};
+use tiderace_cluster::{Config, CopyStore as _, Node, PeerStatus, Status};
 use tiderace_protocol::{Outcome, Phase, State, StopReason};
 use tiderace_runtime::runtime::Job;
 
@@ -20,10 +22,22 @@ pub use self::certificates::Pem;
 use self::leases::Takeovers;
 pub use self::member::{Failover, Member};
 pub use self::output_folders::OutputFolders;
-use crate::RunEnd;
+use crate::copies::{Copies, Transport};
+use crate::runner::IDLE_POLL_INTERVAL;
+use crate::{RunEnd, workers_text};
 
 /// How long an exiting worker keeps Raft up, so that its peers have a quorum until they have seen the end of the run.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// With fewer workers, the loss of one leaves no majority.
+const WORKERS_MIN: usize = 3;
+/// The time to elect a leader in place of a lost one.
+const ELECTION_TIME: Duration = Duration::from_secs(2);
+/// The defaults of a job with copies, in which a takeover downloads nothing and so costs little. A worker that answers is still
+/// given as long as with a bucket.
+pub const COPIES_LINK_TIMEOUT: Duration = Duration::from_secs(3);
+pub const COPIES_FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identifies this program. All workers of a job must run the same one.
 pub fn build() -> String {
@@ -35,9 +49,12 @@ pub fn build() -> String {
 /// This worker's Raft node.
 #[derive(Debug)]
 pub struct Group {
-    /// Replaced by [`Self::renew`].
-    node: RwLock<Arc<Node>>,
+    node: Arc<CurrentNode>,
+    /// Also set while a job that no longer keeps copies has some left.
+    copies: Option<Arc<Copies>>,
     /// `None` without failover.
+    failover_timeout: Option<Duration>,
+    /// Likewise.
     takeovers: Option<Mutex<Takeovers>>,
     /// The current run of this process's own worker.
     own_job: Mutex<Weak<Job>>,
@@ -45,23 +62,74 @@ pub struct Group {
     pub workers: usize,
 }
 
+/// Replaced by [`Group::renew`].
+#[derive(Debug)]
+struct CurrentNode {
+    node: RwLock<Arc<Node>>,
+    workers: usize,
+}
+
+impl CurrentNode {
+    fn get(&self) -> Arc<Node> {
+        self.node.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Transport for CurrentNode {
+    fn send(&self, worker: usize, message: Vec<u8>) -> Receiver<Result<Vec<u8>, String>> {
+        self.get().send_to_copies(worker, message)
+    }
+
+    fn workers(&self) -> usize {
+        self.workers
+    }
+
+    fn is_silent(&self, worker: usize) -> bool {
+        self.get().is_silent(worker)
+    }
+}
+
 impl Group {
-    /// Starts the node, without waiting for its peers.
-    pub fn start(config: Config) -> Result<Self, Diagnostic> {
+    /// Starts the node, without waiting for its peers. A job that keeps copies must have a failover timeout.
+    pub fn start(mut config: Config, copies: Option<Arc<Copies>>) -> Result<Self, Diagnostic> {
+        config.copies = copies.clone().filter(|copies| copies.wanted() > 1).map(|copies| copies as _);
+        let (copies, failover_timeout) = (copies.filter(|copies| copies.is_used()), config.failover_timeout);
         let (ordinal, workers) = config.peers.as_ref().map_or((0, 1), |peers| (peers.ordinal, peers.addresses.len()));
         let takeovers = config.failover_timeout.map(|_| Mutex::default());
         let node = RwLock::new(Arc::new(Node::start(config).map_err(|error| diagnostic(&error))?));
-        Ok(Self { node, takeovers, own_job: Mutex::default(), ordinal, workers })
+        Ok(Self {
+            node: Arc::new(CurrentNode { node, workers }),
+            copies,
+            failover_timeout,
+            takeovers,
+            own_job: Mutex::default(),
+            ordinal,
+            workers,
+        })
     }
 
     fn node(&self) -> Arc<Node> {
-        self.node.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.node.get()
+    }
+
+    /// `None` unless the job keeps copies.
+    pub fn copies(&self) -> Option<&Arc<Copies>> {
+        self.copies.as_ref().filter(|copies| copies.wanted() > 1)
+    }
+
+    fn failure_of_copies(&self) -> Option<Diagnostic> {
+        self.copies()?.failure()
+    }
+
+    /// How long the others may need to take over from this worker; zero if they can't.
+    fn takeover_time(&self) -> Duration {
+        self.failover_timeout.map_or(Duration::ZERO, |timeout| takeover_time(self.workers, timeout))
     }
 
     pub fn status(&self) -> Status {
         let mut status = self.node().status();
         for peer in status.peers.iter_mut().filter(|_| self.has_failover()) {
-            // Its state is in the bucket.
+            // Its state is in the bucket, or on other workers.
             peer.refusal.take_if(|refusal| matches!(refusal, tiderace_cluster::Error::StateLost(_)));
         }
         status
@@ -78,7 +146,7 @@ impl Group {
 
     /// Whether the node has stopped for good. The run must then be aborted; [`Self::end_of`] has the error.
     fn has_failed(&self) -> bool {
-        self.node().failure().is_some()
+        self.node().failure().is_some() || self.failure_of_copies().is_some()
     }
 
     /// The ID of the order that has stopped the last run on all workers.
@@ -94,7 +162,12 @@ impl Group {
     pub fn waits_for_peers(&self) -> bool {
         let (status, state) = (self.status(), self.state());
         let has_reported = state.members.get(self.ordinal).is_some_and(|member| member.has_reported);
-        self.workers > 1 && (has_reported || status.leader.is_none() || needed(&status, &state).any(|peer| !peer.reachable))
+        let waits_for_copies = self.copies().is_some_and(|copies| copies.waiting_for().is_some());
+        self.workers > 1
+            && (has_reported
+                || waits_for_copies
+                || status.leader.is_none()
+                || needed(&status, &state).any(|peer| !peer.reachable))
     }
 
     /// What the job is waiting for, such as `worker 2 to join`.
@@ -104,6 +177,9 @@ impl Group {
             && let Some(standby) = standby_for(&state, *worker)
         {
             return Some(format!("worker {standby} to hand its work back; the leader has found that worker {worker} {fault}"));
+        }
+        if let Some(what) = self.copies().and_then(|copies| copies.waiting_for()) {
+            return Some(what);
         }
         if let Some((peer, refusal)) = needed(&status, &state).find_map(|peer| Some((peer.ordinal, peer.refusal.as_ref()?))) {
             return Some(format!("worker {peer}, which was refused ({}: {refusal})", diagnostic(refusal).code));
@@ -136,6 +212,9 @@ impl Group {
     /// Waits for the threads of a run. `is_asked` tells whether this process was asked to stop.
     fn end_of(&self, job: &Job, is_asked: impl FnOnce() -> bool) -> RunEnd {
         let (waited, node) = (job.wait(), self.node());
+        if let Some(failure) = self.failure_of_copies() {
+            return RunEnd::Failed(failure);
+        }
         let interruption = match (waited, job.outcome(), node.failure()) {
             (Err(error), ..) if error.code != Code::RunInterrupted => return RunEnd::Failed(error),
             (Ok(_), Some(Outcome::Finished), _) => return RunEnd::Finished,
@@ -158,15 +237,31 @@ impl Group {
         RunEnd::Interrupted(reason)
     }
 
-    /// Stops the node once all workers have seen the end of the last run, or after [`LEAVE_TIMEOUT`].
+    /// Stops the node once all workers have seen the end of the last run, or after [`LEAVE_TIMEOUT`]. If the job goes on and has
+    /// copies, a standby takes over at once, and the node stays until rows flow again, as it may be the leader.
     pub fn leave(&self) {
         let (log, deadline) = (self.node().log(), Instant::now() + LEAVE_TIMEOUT);
         let mut state = log.state();
-        while !state.is_end_known() && !self.has_failed() && Instant::now() < deadline {
-            state = log.wait(state.applied, deadline.saturating_duration_since(Instant::now()));
+        let run = state.run;
+        let is_standby =
+            |peer: &PeerStatus| peer.reachable && self.copies().is_some_and(|copies| copies.has_copy(self.ordinal, peer.ordinal));
+        let hands_over = self.workers >= WORKERS_MIN && state.allows_takeover() && self.status().peers.iter().any(is_standby);
+        if hands_over {
+            self.node().hand_over();
+        }
+        let has_moved_on = |state: &State| state.run > run && state.started_us.is_some();
+        let is_done =
+            |state: &State| if hands_over && self.status().leader.is_some() { has_moved_on(state) } else { state.is_end_known() };
+        while !is_done(&state) && !self.has_failed() && Instant::now() < deadline {
+            state = log.wait(state.applied, IDLE_POLL_INTERVAL);
         }
         self.node().shutdown();
     }
+}
+
+/// How long the other workers may need to take over from a lost one; zero if they are too few.
+pub fn takeover_time(workers: usize, failover_timeout: Duration) -> Duration {
+    if workers >= WORKERS_MIN { failover_timeout + ELECTION_TIME } else { Duration::ZERO }
 }
 
 /// The worker whose process has taken over from worker `ordinal`.
@@ -177,12 +272,6 @@ pub fn standby_for(state: &State, ordinal: usize) -> Option<usize> {
 /// The other workers, without those that have been taken over.
 fn needed<'a>(status: &'a Status, state: &'a State) -> impl Iterator<Item = &'a PeerStatus> {
     status.peers.iter().filter(|peer| standby_for(state, peer.ordinal).is_none())
-}
-
-/// `worker 1`, or `workers 1, 2`.
-fn workers_text(ordinals: &[usize]) -> String {
-    let list: Vec<String> = ordinals.iter().map(ToString::to_string).collect();
-    format!("{} {}", if list.len() == 1 { "worker" } else { "workers" }, list.join(", "))
 }
 
 /// Gives an error of the cluster its code and hint.

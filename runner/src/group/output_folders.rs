@@ -10,14 +10,13 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_planner::plan::JobPlan;
 use tiderace_storage::{create_directory, remove_file, replace_file};
 
-use super::Group;
+use super::{Group, WORKERS_MIN};
 use crate::order::hash_of;
 
-/// With fewer workers, the loss of one leaves no majority.
-pub(super) const WORKERS_MIN: usize = 3;
 const HINT: &str = "for failover, write to an absolute path on a volume that all workers mount";
 
-/// The folders of the job's sinks; none without failover.
+/// The folders of the job's sinks; none without failover. The default is for workers on one machine, which share all folders.
+#[derive(Default)]
 pub struct OutputFolders {
     /// With the name of the sink.
     folders: Vec<(String, PathBuf)>,

@@ -51,7 +51,8 @@ impl Check {
     fn poll(&mut self, probe: &Arc<StorageProbe>, is_wanted: bool, timeout: Duration) {
         let failure = match self.running.take_if(|thread| thread.is_finished()).map(JoinHandle::join) {
             Some(Ok(Err(error))) => Some(error.message),
-            Some(_) => {
+            Some(Err(_)) => Some("the check has panicked".to_owned()),
+            Some(Ok(Ok(()))) => {
                 self.is_failing = false;
                 None
             }
@@ -64,8 +65,11 @@ impl Check {
         }
         if (is_wanted || self.is_failing) && self.running.is_none() && self.began.elapsed() >= timeout / CHECKS_PER_TIMEOUT {
             let (probe, write) = (probe.clone(), self.write);
-            // Without a thread, the next check is tried.
-            self.running = thread::Builder::new().name("storage-check".to_owned()).spawn(move || write(&probe)).ok();
+            self.running = thread::Builder::new()
+                .name("storage-check".to_owned())
+                .spawn(move || write(&probe))
+                .inspect_err(|error| tracing::warn!(%error, "cannot start a thread to check this worker's storage"))
+                .ok();
             self.began = Instant::now();
         }
     }

@@ -1,10 +1,10 @@
-//! Runs lost workers beside this process's own, each on a thread and from a copy of its volume in the bucket.
+//! Runs lost workers beside this process's own, each on a thread and from a copy of its volume: this worker's, or the bucket's.
 //!
 //! Such a worker never ends the process. If it fails, the process gives up its lease, and the job waits as without failover.
 
 use std::thread::{self, Scope};
 
-use tiderace_base::error::Result;
+use tiderace_base::error::{Diagnostic, Result};
 use tiderace_runtime::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_runtime::runtime::restore::worker_volume;
 use tiderace_runtime::runtime::{JobOptions, Worker};
@@ -70,16 +70,22 @@ fn take_over(
     identity: &mut Option<((u64, u64), Worker)>,
 ) -> Result<()> {
     failover.output.check_markers()?;
-    let location = location_of(failover.mirror.path());
-    tracing::warn!("worker {ordinal} is lost: taking over from it, with its state from {}", location.display());
-    let mirror = WorkingDirectory::of_worker(&location, &failover.work.join(DIRECTORY), member.group.workers, ordinal, &log)?;
-    options.checkpoints.iter_mut().for_each(|checkpoints| checkpoints.directory = worker_volume(mirror.path(), ordinal));
+    let location = failover.mirror.map(|mirror| location_of(mirror.path()));
+    let source = location.as_ref().map_or_else(|| "its copies".to_owned(), |location| location.display().to_string());
+    tracing::warn!("worker {ordinal} is lost: taking over from it, with its state from {source}");
+    let (work, workers) = (failover.work.join(DIRECTORY), member.group.workers);
+    let mirror = location.map(|location| WorkingDirectory::of_worker(&location, &work, workers, ordinal, &log)).transpose()?;
+    if let Some(checkpoints) = &mut options.checkpoints {
+        let in_bucket = mirror.as_ref().map(|mirror| worker_volume(mirror.path(), ordinal));
+        let in_copy = || member.group.copies().map(|copies| copies.path_of(ordinal, &checkpoints.directory));
+        checkpoints.directory = in_bucket.or_else(in_copy).ok_or_else(|| Diagnostic::internal("a failover has no source"))?;
+    }
     let ended = {
-        let mut catch_up = |_: &Leases| mirror.catch_up(true, &log);
-        let mut holder = LeaseHolder::new(member, ordinal, Some(&mirror), &mut catch_up);
+        let mut catch_up = |_: &Leases| mirror.iter().try_for_each(|mirror| mirror.catch_up(true, &log));
+        let mut holder = LeaseHolder::new(member, ordinal, mirror.as_ref(), &mut catch_up);
         holder.identity = identity.take();
         let ended = Runner::new(options, &StopSignal::default()).run(&mut holder, &mut *(failover.events_of)(ordinal));
-        *identity = holder.identity;
+        *identity = holder.identity.take();
         ended
     };
     let result = ended.and_then(|(end, run)| {
@@ -90,7 +96,7 @@ fn take_over(
         if let RunEnd::Failed(error) = end { Err(error) } else { Ok(()) }
     });
     tracing::info!("no longer running worker {ordinal}");
-    if let Err(error) = mirror.remove() {
+    if let Some(Err(error)) = mirror.map(WorkingDirectory::remove) {
         tracing::warn!("cannot remove the copy of worker {ordinal}'s state: {}", error.message);
     }
     result

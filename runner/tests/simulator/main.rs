@@ -3,7 +3,7 @@
 //! ```text
 //! simulator [FILTER]                    the tests
 //! simulator --replay SEED               prints the trace of one seed
-//! simulator --soak SECONDS FIRST_SEED   tries seed after seed
+//! simulator --soak SECONDS FIRST_SEED   tries seed after seed; further words must be in a seed's layout or faults
 //! ```
 //! It has a `main` of its own, as only a process with one thread can be forked safely.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
@@ -43,11 +43,12 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("broken links", |s| s.faults == [Fault::BrokenLink]),
     ("failed syncs", |s| s.faults == [Fault::FailedSync]),
     ("full disks", |s| s.faults == [Fault::FullDisk]),
-    ("groups of two", |s| s.faults == [Fault::LostHost]),
+    ("groups of two", |s| s.faults == [Fault::LostHost] && s.has_bucket),
     ("kills", |s| s.faults == [Fault::Kill]),
     ("lost answers of the bucket", |s| s.faults == [Fault::FailingBucket]),
     ("lost names", |s| s.faults == [Fault::PowerLoss]),
     ("lost replies", |s| s.faults == [Fault::LostReply]),
+    ("lost volumes", |s| s.faults == [Fault::LostVolume]),
     ("one-way cuts", |s| s.faults == [Fault::OneWayCut]),
     ("outages of the bucket", |s| s.faults == [Fault::UnreachableBucket]),
     ("pods with CannotAccept", |s| s.faults == [Fault::HalfAlive(Trouble::CannotAccept)]),
@@ -66,6 +67,7 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
     ("spills", |s| s.workload.has("texts")),
     ("stops", |s| matches!(s.faults[..], [Fault::Savepoint(_)])),
     ("takeovers", |s| s.faults == [Fault::LostHost]),
+    ("takeovers from copies", |s| s.faults == [Fault::LostHost] && !s.has_bucket),
     ("torn files", |s| s.faults == [Fault::PowerLoss]),
     ("waits for a target", |s| s.faults == [Fault::TargetOutage]),
     ("wrong clocks", |s| matches!(s.faults[..], [Fault::WrongClock(_)])),
@@ -110,9 +112,10 @@ fn main() -> ExitCode {
     LazyLock::force(&EXPLAINED);
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--replay", seed] => replay(number(seed)),
-        ["--soak", seconds, first] => {
+        ["--soak", seconds, first, ref word @ ..] => {
             let deadline = Instant::now() + Duration::from_secs(number(seconds));
-            explore((number(first)..).take_while(|_| Instant::now() < deadline)).map(drop)
+            let seeds = (number(first)..).filter(|seed| word.iter().all(|word| Script::of(*seed).summary().contains(word)));
+            explore(seeds.take_while(|_| Instant::now() < deadline)).map(drop)
         }
         ref arguments => run_tests(arguments),
     };

@@ -2,14 +2,15 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tiderace_base::error::Result;
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_cluster::{Config, Peers};
 use tiderace_connect::connect::{Connector, Connectors};
 use tiderace_planner::plan::{JobPlan, Planner, Verdict};
+use tiderace_runner::copies::{self, Copies, Place, recover_all};
 use tiderace_runner::group::{self, Failover, Group, Member, OutputFolders, Pem};
 use tiderace_runner::{
     Events, Restore, Run, RunEnd, Runner, StatePolicy, Stop, StopSignal, checkpoint_options, first_error, job_options,
@@ -22,6 +23,7 @@ use tiderace_runtime::runtime::{JobOptions, find_checkpoint};
 use crate::machine::scheduler::{self, Event};
 use crate::models::{sinks, source};
 use crate::pods::{self, Delivery};
+use crate::script::WORKERS_MAX;
 use crate::trace;
 
 pub const JOB: &str = "simulated";
@@ -33,11 +35,18 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many checkpoints were completed, in all runs.
 pub static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
 
+/// When each worker has last run its own seat with a standby, µs.
+pub static COPIED_US: [AtomicU64; WORKERS_MAX] = [const { AtomicU64::new(0) }; WORKERS_MAX];
+/// The workers whose copies count, as `workers.json` has them; 0 while there are none, or they are being removed.
+static COPYING_WORKERS: AtomicUsize = AtomicUsize::new(0);
+
 /// Where a job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// `None`: one process, without a group.
     pub workers: Option<usize>,
+    /// Of each worker's state, in a job without a bucket.
+    pub copies: usize,
     pub cores_each: usize,
     pub max_parallelism: u32,
 }
@@ -113,12 +122,47 @@ pub fn say(text: &str) {
 
 /// Saves the last checkpoint of a job that has stopped.
 pub fn take_savepoint(location: &Path, destination: &Path) -> Result<Exit> {
+    bring_home(location)?;
     let source = SavepointSource::open(location, &say)?;
     SavepointDestination::new(destination, location, &say)?.write(&source.pin(&say)?)?;
     Ok(Exit::Finished)
 }
 
+fn copies_settings(location: &Path, ordinal: usize, (workers, wanted): (usize, usize), start: String) -> copies::Settings {
+    let folder = location.join(format!("worker-{ordinal}"));
+    let layout = copies::Layout::of_process(&folder, Path::new("checkpoints"));
+    copies::Settings { ordinal, workers, wanted, start, folder: folder.join("copies"), layout, place: Place::default() }
+}
+
+/// Does nothing for a location without copies.
+fn bring_home(location: &Path) -> Result<()> {
+    let (workers, start) = (COPYING_WORKERS.load(Ordering::Relaxed), format!("at {}", scheduler::now_us()));
+    let volumes =
+        Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, (workers, workers), start.clone())));
+    if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), false) } else { Ok(()) }
+}
+
 impl Deployment {
+    /// Whether workers take over from each other, if there are enough.
+    pub fn has_failover(&self) -> bool {
+        self.has_pods() || self.layout.copies > 1
+    }
+
+    fn prepare_copies(&self) -> Result<()> {
+        let workers = if self.layout.copies > 1 { self.layout.processes() } else { 0 };
+        bring_home(&self.location)?;
+        if workers == 0 || workers != COPYING_WORKERS.load(Ordering::Relaxed) {
+            COPYING_WORKERS.store(0, Ordering::Relaxed);
+            for worker in (0..WORKERS_MAX).map(|worker| self.folder_of(worker)).filter(|worker| worker.join("copies").exists()) {
+                let removed =
+                    std::fs::remove_dir_all(worker.join("copies")).and_then(|()| tiderace_storage::sync_directory(&worker));
+                removed.map_err(|error| Diagnostic::new(Code::CheckpointFailed, error.to_string()))?;
+            }
+        }
+        COPYING_WORKERS.store(workers, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Workers with a bucket are pods, which take over from each other. Other workers are local processes.
     pub fn has_pods(&self) -> bool {
         self.layout.workers.is_some() && is_remote(&self.location)
@@ -140,6 +184,7 @@ impl Deployment {
     }
 
     fn prepare_directory(self, planner: &Planner) -> Result<Launch> {
+        self.prepare_copies()?;
         let (working, mut policy) =
             (WorkingDirectory::open(&self.location, self.layout.processes(), &say)?, StatePolicy::default());
         if let (Some(savepoint), None) = (&self.savepoint, StoredCheckpoint::open(working.path())?) {
@@ -168,7 +213,7 @@ impl Deployment {
             JobOptions { poll_rows, edge_bytes_max, pin: false, ..job_options(plan, JOB, cores_each, max_parallelism) };
         if spills {
             // A standby shares its memory.
-            options.memory_bytes = SPILLING_CORE_BYTES * cores_each * if self.has_pods() { 2 } else { 1 };
+            options.memory_bytes = SPILLING_CORE_BYTES * cores_each * if self.has_failover() { 2 } else { 1 };
             options.state_directory = Some(format!("state-{worker}").into());
         }
         options
@@ -179,8 +224,8 @@ impl Launch {
     /// Runs the job in one process, or takes part in its runs as `worker`, until it ends or `must_stop` is set.
     pub fn run(&self, worker: usize, epoch: &Epoch, must_stop: Arc<AtomicBool>) -> Result<Exit> {
         let (deployment, stop) = (&self.deployment, Arc::<StopSignal>::default());
-        let new_plan = || self.planner.plan(&deployment.sql).map_err(first_error);
-        let plan = new_plan()?;
+        let new_plan = |_| self.planner.plan(&deployment.sql).map_err(first_error);
+        let plan = new_plan(worker)?;
         let (mut checkpoints, mut mirror) = (checkpoint_options(&plan, PathBuf::new(), self.reopens_finished), None);
         let mut is_start_committed = false;
         match &self.state {
@@ -195,20 +240,27 @@ impl Launch {
         }
         let runner =
             Runner::new(JobOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
-        let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone() };
+        let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone(), copies: None };
         let (end, _) = match (deployment.layout.workers, &self.state) {
             (None, State::Shared { target, .. }) => {
                 runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(target)))?
             }
             _ => {
                 let (layout, work) = (deployment.layout, &deployment.folder_of(worker));
-                let found = find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism)?;
+                let find = || find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism);
+                let found = (layout.copies == 1).then(find).transpose()?.flatten();
                 // The process stays up after the job's end, so that the others keep their quorum.
                 let group = self.join(worker, epoch, found.map_or(0, |found| found.version), is_start_committed)?;
                 let group = &*Box::leak(Box::new(group));
-                let output = &OutputFolders::new(&plan, JOB, epoch.number, group);
-                let failover =
-                    mirror.as_ref().map(|mirror| Failover { mirror, work, output, progress: &say, events_of: &take_over });
+                observer.copies = group.copies().cloned();
+                let output = &mirror.as_ref().map(|_| OutputFolders::new(&plan, JOB, epoch.number, group)).unwrap_or_default();
+                let failover = group.has_failover().then_some(Failover {
+                    mirror: mirror.as_ref(),
+                    work,
+                    output,
+                    progress: &say,
+                    events_of: &take_over,
+                });
                 let member = Member { group, plan: &new_plan, plan_hash: "", expects_checkpoint: false, job_uid: None, failover };
                 runner.run_as(&member, plan, &mut observer)?
             }
@@ -226,9 +278,11 @@ impl Launch {
         let (listener, tls) = (TcpListener::bind(&addresses[worker]).unwrap(), Arc::new(epoch.certificates.configs().unwrap()));
         let mut config = Config::new(JOB, epoch.number, group::build(), self.deployment.folder_of(worker).join("raft"));
         (config.checkpoint, config.link_timeout, config.is_start_committed) = (checkpoint, LINK_TIMEOUT, is_start_committed);
-        config.failover_timeout = self.deployment.has_pods().then_some(FAILOVER_TIMEOUT);
+        config.failover_timeout = self.deployment.has_failover().then_some(FAILOVER_TIMEOUT);
         config.peers = Some(Peers::new(worker, addresses, listener, tls));
-        Group::start(config)
+        let Deployment { layout, location, .. } = &self.deployment;
+        let settings = copies_settings(location, worker, (layout.processes(), layout.copies), epoch.number.to_string());
+        Group::start(config, (layout.copies > 1).then(|| Copies::open(settings)).transpose()?)
     }
 }
 
@@ -245,6 +299,8 @@ struct Observer {
     counted: u64,
     must_stop: Arc<AtomicBool>,
     stop: Arc<StopSignal>,
+    /// Only for a process's own worker.
+    copies: Option<Arc<Copies>>,
 }
 
 impl Events for Observer {
@@ -256,6 +312,9 @@ impl Events for Observer {
 
     fn running(&mut self, run: &Run) -> Option<RunEnd> {
         self.idle();
+        if run.job.is_open() && self.copies.as_ref().is_some_and(|copies| !copies.standbys(self.worker).is_empty()) {
+            COPIED_US[self.worker].store(scheduler::now_us(), Ordering::Relaxed);
+        }
         let completed = run.job.checkpoint_stats().unwrap().completed;
         if self.worker == 0 && completed > self.counted {
             CHECKPOINTS.fetch_add(completed - std::mem::replace(&mut self.counted, completed), Ordering::Relaxed);

@@ -14,7 +14,7 @@ use crate::machine::{disk, sandbox};
 use crate::models::bucket::{self, bucket};
 use crate::models::source::{Reading, Record};
 use crate::models::{sinks, source};
-use crate::programs::{CHECKPOINTS, Deployment, Launch, State, Tuning};
+use crate::programs::{CHECKPOINTS, COPIED_US, Deployment, Launch, State, Tuning};
 use crate::queries::Input;
 use crate::random::Random;
 use crate::script::{Fault, Script, Trouble, WORKERS_MAX};
@@ -163,6 +163,15 @@ impl Scenario {
         }
     }
 
+    /// Every worker must get its work back, and a standby.
+    fn expect_copies(&mut self) {
+        let (since_us, layout) = (scheduler::now_us(), self.deployment.layout);
+        let are_copied = |_: &Supervisor| COPIED_US[..layout.processes()].iter().all(|at| at.load(Ordering::Relaxed) > since_us);
+        if layout.copies > 1 && !self.run_until(STUCK_US, are_copied) {
+            trace::fail(Promise::Progress, "the copies are not repaired".to_owned());
+        }
+    }
+
     /// Waits for up to two checkpoints, and then for some effects. Returns the slot of the process that is about to have the next.
     fn await_moment(&mut self, checkpoints_max: u64) -> usize {
         let (count, layout) = (checkpoints() + self.random.within(0..=checkpoints_max), self.deployment.layout);
@@ -175,10 +184,18 @@ impl Scenario {
 
     fn inject(&mut self, fault: Fault) {
         // No lease moves before the first checkpoint, and a start by itself can't tell a wrong clock from a long stop.
-        let needs_rows =
-            matches!(fault, Fault::WrongClock(_) | Fault::LostHost | Fault::Isolation | Fault::HalfAlive(_) | Fault::Backlog(_));
+        let needs_rows = matches!(
+            fault,
+            Fault::WrongClock(_)
+                | Fault::LostHost
+                | Fault::LostVolume
+                | Fault::Isolation
+                | Fault::HalfAlive(_)
+                | Fault::Backlog(_)
+        );
         if needs_rows {
             self.expect_rows(&format!("before {fault:?}"));
+            self.expect_copies();
         }
         let (victim, workers) = (self.await_moment(if needs_rows { 0 } else { 2 }), self.deployment.layout.processes());
         let (other, duration_us) = ((victim + 1) % workers, self.random.within(10_000..=400_000));
@@ -214,6 +231,13 @@ impl Scenario {
                 }
             }
             Fault::LostHost => self.lose_host(victim),
+            Fault::LostVolume if self.supervisor.is_lingering() => {}
+            Fault::LostVolume => {
+                trace::count("lost volumes");
+                self.supervisor.kill(victim);
+                self.lose_volume(victim);
+                self.expect_rows("after a worker has lost its volume");
+            }
             Fault::Isolation => {
                 trace::count("zombies");
                 network().cuts.extend(all_others.flat_map(|host| [Cut::Packets(victim, host), Cut::Packets(host, victim)]));
@@ -269,7 +293,9 @@ impl Scenario {
         self.supervisor.lost_host = Some(victim);
         self.supervisor.kill(victim);
         self.expect_rows("while one worker of three is gone");
-        if self.random.one_in(2) && !self.supervisor.has_finished() {
+        if !self.has_bucket {
+            trace::count("takeovers from copies");
+        } else if self.random.one_in(2) && !self.supervisor.has_finished() {
             let second = (victim + 1 + self.random.index(2)) % WORKERS_MAX;
             trace::count("groups of two");
             self.supervisor.kill(second);

@@ -32,7 +32,9 @@ pub enum Fault {
     UnreachableBucket,
     /// A pod is gone until the others run without it, and may return with an empty volume. Meanwhile another may lose its own.
     LostHost,
-    /// The same for a pod that keeps running, and reaches neither its peers nor the bucket.
+    /// A worker with a standby is killed, and restarts at once on an empty volume.
+    LostVolume,
+    /// Like a lost host, for a pod that keeps running, and reaches neither its peers nor the bucket.
     Isolation,
     /// A pod keeps running, but cannot do its work.
     HalfAlive(Trouble),
@@ -63,6 +65,10 @@ pub struct Script {
 }
 
 impl Script {
+    pub fn summary(&self) -> String {
+        format!("{:?} {:?}", self.layout, self.faults)
+    }
+
     pub fn of(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let has_bucket = random.one_in(4);
@@ -81,20 +87,22 @@ impl Script {
 fn draw_layout(has_bucket: bool, random: &mut Random) -> Layout {
     let workers = match has_bucket {
         true => random.pick(&[None, Some(2), Some(WORKERS_MAX), Some(WORKERS_MAX), Some(WORKERS_MAX)]),
-        false => random.pick(&[None, None, None, Some(1), Some(2), Some(2), Some(WORKERS_MAX)]),
+        false => random.pick(&[None, None, None, Some(1), Some(2), Some(2), Some(WORKERS_MAX), Some(WORKERS_MAX)]),
     };
+    let copies = if has_bucket { 1 } else { random.pick(&[1, 1, 2, 2, 3]).min(workers.unwrap_or(1)) };
     let cores_each = random.pick(if workers > Some(1) { &[1, 1, 2] } else { &[1, 2, 3] });
-    Layout { workers, cores_each, max_parallelism: random.pick(&[7, 16, 16]) }
+    Layout { workers, copies, cores_each, max_parallelism: random.pick(&[7, 16, 16]) }
 }
 
 fn draw_fault(seed: u64, layout: Layout, has_bucket: bool, random: &mut Random) -> Fault {
     use {Fault::*, Trouble::*};
-    let trouble = [MissesPeer, CannotConnect, CannotAccept, MissesBucket, HungDisk][seed as usize % 5];
+    let trouble =
+        [MissesPeer, CannotConnect, CannotAccept, if has_bucket { MissesBucket } else { HungDisk }, HungDisk][seed as usize % 5];
     let (next, backlog) = (draw_layout(has_bucket, random), BACKLOG_BYTES[usize::from(random.one_in(LARGE_BACKLOG_ODDS))]);
     let (on_disk, in_bucket) = if has_bucket { (0, 3) } else { (3, 0) };
-    let (in_group, with_failover) =
-        (3 * usize::from(layout.processes() > 1), 2 * in_bucket * usize::from(layout.processes() > 2));
-    let weights: [(usize, &[Fault]); 8] = [
+    let (in_group, with_copies) = (3 * usize::from(layout.processes() > 1), 6 * usize::from(layout.copies > 1));
+    let with_failover = (2 * in_bucket + with_copies) * usize::from(layout.processes() > 2);
+    let weights: [(usize, &[Fault]); 9] = [
         (1, &[FullDisk, StalledDisk, FailedSync, TargetOutage, LostReply, Backlog(backlog)]),
         (2, &[Kill, Savepoint(next)]),
         (3, &[PowerLoss, Edit]),
@@ -102,6 +110,7 @@ fn draw_fault(seed: u64, layout: Layout, has_bucket: bool, random: &mut Random) 
         (on_disk, &[RefusedStart]),
         (in_bucket, &[SlowBucket, FailingBucket, UnreachableBucket]),
         (in_group, &[BrokenLink, OneWayCut, WrongClock(random.pick(&[3, 3, -3]))]),
+        (with_copies, &[LostVolume]),
         (with_failover, &[LostHost, Isolation, HalfAlive(trouble)]),
     ];
     random.pick(&weights.map(|(weight, faults)| faults.repeat(weight)).concat())

@@ -137,8 +137,9 @@ impl Supervisor {
 
     pub fn has_finished(&self) -> bool {
         let finished = self.slots.iter().filter(|slot| matches!(slot, Slot::Finished)).count();
-        // A pod that has missed the end learns of it over the admin API.
-        finished == self.slots.len() || finished > 0 && self.has_pods()
+        // A worker that has missed the end learns of it over the admin API, or its parent does.
+        finished == self.slots.len()
+            || finished > 0 && self.launch.as_ref().is_some_and(|launch| launch.deployment.has_failover())
     }
 
     pub fn has_stopped(&self) -> bool {

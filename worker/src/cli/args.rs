@@ -212,6 +212,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = worker_count())]
     pub workers: Option<u16>,
 
+    /// Keep each worker's state in the folders of N workers, so that others can take over if one is lost [default: spec.storage.copies, or 1]
+    #[arg(long, value_name = "N", requires = "workers", value_parser = clap::value_parser!(u16).range(1..=5))]
+    pub copies: Option<u16>,
+
     #[command(flatten)]
     pub serving: ListenArgs,
 
@@ -563,13 +567,21 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "PORT")]
     pub transfer_port: Option<u16>,
 
-    /// Abort the current run when another worker is silent for this long
-    #[arg(long, value_name = "TIME", default_value = "5 s", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
-    pub link_timeout: Duration,
+    /// Abort the current run when another worker is silent for this long [default: 5 s; with copies, 3 s]
+    #[arg(long, value_name = "TIME", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
+    pub link_timeout: Option<Duration>,
 
-    /// With checkpoints in S3, the other workers take over from one that is gone for this long
-    #[arg(long, value_name = "TIME", default_value = "10 s", env = "TIDERACE_FAILOVER_TIMEOUT", hide_env = true, value_parser = duration)]
-    pub failover_timeout: Duration,
+    /// The other workers take over from one that is gone for this long [default: 10 s with checkpoints in S3; with copies, 2 s]
+    #[arg(long, value_name = "TIME", env = "TIDERACE_FAILOVER_TIMEOUT", hide_env = true, value_parser = duration)]
+    pub failover_timeout: Option<Duration>,
+
+    /// Name of this worker's machine; copies of its state go to other machines where possible
+    #[arg(long, value_name = "NAME", env = admin::NODE_VARIABLE, hide_env = true)]
+    pub node: Option<String>,
+
+    /// Name of this worker's zone; copies of its state go to other zones where possible
+    #[arg(long, value_name = "NAME", env = admin::ZONE_VARIABLE, hide_env = true)]
+    pub zone: Option<String>,
 
     #[command(flatten)]
     pub serving: ServingArgs,

@@ -17,7 +17,7 @@ use super::layout::printable;
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
 /// The longest prefix applies. Our crates that aren't listed are connectors, or log nothing.
-const TARGETS: [(&str, LevelFilter); 14] = [
+const TARGETS: [(&str, LevelFilter); 15] = [
     ("tiderace_", LevelFilter::INFO),
     ("tiderace_access", LevelFilter::WARN),
     ("tiderace_pgwire", LevelFilter::WARN),
@@ -27,6 +27,7 @@ const TARGETS: [(&str, LevelFilter); 14] = [
     ("tiderace_runtime::checkpoint::remote", LevelFilter::WARN),
     ("tiderace_runtime::cores::affinity", LevelFilter::WARN),
     ("tiderace_runtime", LevelFilter::OFF),
+    ("tiderace_runner::copies", LevelFilter::WARN),
     ("tiderace_runner", LevelFilter::OFF),
     ("tiderace_cluster", LevelFilter::OFF),
     ("tiderace_storage", LevelFilter::OFF),

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tiderace_cluster::{Config, Peers};
+use tiderace_cluster::{Config, LINK_TIMEOUT_DEFAULT, Peers};
 use tiderace_crds::admin::{ClusterStatus, PeerStatus};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_protocol::{Outcome, State, StopReason};
-use tiderace_runner::group::{self, Group};
+use tiderace_runner::copies::Copies;
+use tiderace_runner::group::{self, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Group};
 
 use super::host::Host;
 use super::http::listener;
@@ -28,8 +29,8 @@ pub(crate) struct Membership {
     workers: usize,
     /// `None` for a job's only worker, for a donor, and once the group is joined.
     peers: Option<Peers>,
-    link_timeout: Duration,
-    failover_timeout: Duration,
+    link_timeout: Option<Duration>,
+    failover_timeout: Option<Duration>,
     pub pin: bool,
 }
 
@@ -63,6 +64,10 @@ impl Membership {
         self.ordinal >= self.workers
     }
 
+    pub fn failover_timeout(&self, has_copies: bool) -> Duration {
+        self.failover_timeout.unwrap_or(if has_copies { COPIES_FAILOVER_TIMEOUT } else { FAILOVER_TIMEOUT })
+    }
+
     /// Starts this worker's Raft node. `checkpoint` is the newest on its volume, and `is_remote` says that a bucket has them all.
     pub fn join(
         &mut self,
@@ -71,14 +76,16 @@ impl Membership {
         work: &Path,
         checkpoint: u64,
         is_remote: bool,
+        copies: Arc<Copies>,
     ) -> Result<Arc<Group>, Diagnostic> {
-        // Without a uid, only its text tells a job from an earlier one on the same volume.
-        let uid = start.uid.as_ref().unwrap_or(&start.definition);
-        let mut config = Config::new(uid, start.epoch, group::build(), work.join(RAFT_DIRECTORY));
-        (config.checkpoint, config.link_timeout, config.peers) = (checkpoint, self.link_timeout, self.peers.take());
-        config.failover_timeout = (is_remote && self.workers > 1).then_some(self.failover_timeout);
+        let has_copies = copies.wanted() > 1;
+        let link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
+        let mut config = Config::new(start.identity(), start.epoch, group::build(), work.join(RAFT_DIRECTORY));
+        (config.checkpoint, config.link_timeout, config.peers) = (checkpoint, link_timeout, self.peers.take());
+        config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
+        config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
-        let group = Arc::new(Group::start(config)?);
+        let group = Arc::new(Group::start(config, Some(copies))?);
         host.set_group(group.clone());
         Ok(group)
     }
@@ -139,11 +146,15 @@ pub(crate) fn vnodes(state: &State, worker: usize, cores: usize) -> u32 {
 /// The job as this worker sees it. `cores` is the count of each worker.
 pub(crate) fn cluster_status(group: &Group, cores: usize) -> ClusterStatus {
     let (status, state) = (group.status(), group.state());
+    let is_present =
+        |worker: &usize| *worker == group.ordinal || status.peers.iter().any(|peer| peer.ordinal == *worker && peer.reachable);
     let worker = |ordinal: usize| {
         let since = status.peers.iter().find(|peer| peer.ordinal == ordinal).and_then(|peer| peer.missing_since);
         let mut worker = PeerStatus::default();
         worker.ordinal = ordinal as u32;
         worker.hosted_by = group::standby_for(&state, ordinal).map(|host| host as u32);
+        let standbys = group.copies().map(|copies| copies.standbys(ordinal)).unwrap_or_default();
+        worker.standbys = standbys.into_iter().filter(is_present).map(|standby| standby as u32).collect();
         worker.vnodes = vnodes(&state, ordinal, cores);
         worker.missing_since_ms = since.and_then(|time| i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
         worker
@@ -151,6 +162,7 @@ pub(crate) fn cluster_status(group: &Group, cores: usize) -> ClusterStatus {
     let mut reply = ClusterStatus::default();
     reply.ordinal = group.ordinal as u32;
     reply.leader = status.leader.map(|leader| leader as u32);
+    reply.copies = group.copies().map_or(0, |copies| copies.wanted() as u32);
     reply.term = status.term;
     reply.run = state.run;
     reply.phase = if status.in_group { format!("{:?}", state.phase) } else { "Forming".to_owned() };

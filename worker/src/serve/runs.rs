@@ -50,17 +50,20 @@ pub(crate) fn run_job(
     if let Err(error) = check_webhooks(group, &plan) {
         group.refuse_takeovers(&error);
     }
-    let output = OutputFolders::new(&plan, start.uid.as_ref().unwrap_or(&start.definition), start.epoch, group);
+    let output = OutputFolders::new(&plan, start.identity(), start.epoch, group);
     let progress = &|text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
-    let events_of = &|ordinal| Box::new(TakenOver { ordinal, clients: host.clients().cloned() }) as Box<dyn Events>;
-    let mirror = setup.mirror.as_ref().filter(|_| group.has_failover());
+    let events_of = &|ordinal| {
+        let ingest_folder = group.copies().zip(setup.ingest_folder()).map(|(copies, folder)| copies.path_of(ordinal, folder));
+        Box::new(TakenOver { ordinal, clients: host.clients().cloned(), ingest_folder }) as Box<dyn Events>
+    };
+    let mirror = setup.mirror.as_ref();
     let member = Member {
         group,
-        plan: &|| setup.plan(),
+        plan: &|_| setup.plan(),
         plan_hash: &setup.plan_hash,
         expects_checkpoint: setup.expects_checkpoint,
         job_uid: start.uid.clone(),
-        failover: mirror.map(|mirror| Failover { mirror, work: &work, output: &output, progress, events_of }),
+        failover: group.has_failover().then_some(Failover { mirror, work: &work, output: &output, progress, events_of }),
     };
     setup.note_slots(host, &plan);
     let (refresh, open) = (|| setup.refresh(host), |plan: &JobPlan| setup.open(host, plan));
@@ -93,9 +96,13 @@ pub(crate) fn run_job(
     Ok(())
 }
 
-/// Acknowledged rows are only on the volume of worker 0, so no other worker may take over from it.
+/// Without copies, acknowledged rows are only on the volume of worker 0, so no other worker may take over from it.
 fn check_webhooks(group: &Group, plan: &JobPlan) -> Result<(), Diagnostic> {
-    let Some(table) = ingest::tables(plan).pop().filter(|_| group.has_failover() && group.ordinal != 0) else { return Ok(()) };
+    let Some(table) =
+        ingest::tables(plan).pop().filter(|_| group.has_failover() && group.copies().is_none() && group.ordinal != 0)
+    else {
+        return Ok(());
+    };
     Err(Diagnostic::new(Code::IngestUnavailable, format!("the log of webhook table `{table}` is on the volume of worker 0"))
         .hint("only worker 0 takes over from others; if it is lost itself, the job waits for its pod and its volume"))
 }

@@ -21,7 +21,7 @@ use super::peers::Membership;
 use super::secrets;
 use super::start::Start;
 use super::state::ordered;
-use super::state::{folders, unordered};
+use super::state::{copies, folders, unordered};
 use super::volume::owner;
 use super::volume::work_directory::WorkDirectory;
 use crate::cli::args::ServeArgs;
@@ -175,6 +175,7 @@ impl<'a> Setup<'a> {
         let has_volume = file.allows_checkpoints && orders.order.as_ref().is_some_and(|order| order.has_volume);
         let directory = checkpoints::directory(&first, workers, has_volume);
         checkpoints::check_allowed(file, directory.as_deref()).map_err(one)?;
+        let copies = copies::open((file, arguments), membership, orders, directory.as_deref(), has_ended).map_err(one)?;
         let ingest_folder =
             ingest::folder(&arguments.work_directory).filter(|_| directory.is_some() && file.has_checkpoint_volume());
         ingest::check_start(&first, file.serving.is_some(), ingest_folder.as_deref()).map_err(one)?;
@@ -217,7 +218,7 @@ impl<'a> Setup<'a> {
                 log_resume_point(found.version, found.time_us, found.finished);
             }
             let version = found.map_or(0, |found| found.version);
-            membership.join(host, start, &arguments.work_directory, version, mirror.is_some()).map_err(one)?;
+            membership.join(host, start, &arguments.work_directory, version, mirror.is_some(), copies).map_err(one)?;
         }
 
         let mut options = job_options(&plan, &file.name, cores, file.max_parallelism);
@@ -269,6 +270,11 @@ impl<'a> Setup<'a> {
         self.keeps_slots.into_iter().for_each(|are_kept| host.set_slots(Slots::of(&plan.graph), are_kept));
     }
 
+    /// Where worker 0 has the logs of webhook tables.
+    pub fn ingest_folder(&self) -> Option<&Path> {
+        self.serving.ingest_folder.as_deref()
+    }
+
     /// Opens the views and webhooks of a run to clients.
     pub fn open(&self, host: &Host, plan: &JobPlan) -> Result<Option<ViewFeed>, Diagnostic> {
         self.note_slots(host, plan);
@@ -288,6 +294,7 @@ pub(super) fn donate(
     let given = Given { secrets: read_secrets(host, &arguments.secrets_directory, file)?, ..Given::default() };
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
+    copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
     let directory = if is_remote(directory) { Path::new(checkpoints::DIRECTORY_DEFAULT) } else { directory };
     orders.transfer.donate(&folders::base(work.path(), directory, membership.ordinal(), membership.workers()));
     host.set_donor();

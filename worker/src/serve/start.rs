@@ -29,6 +29,11 @@ impl Start {
         let definition = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
         Self { job: file.name.clone(), uid: uid(arguments), epoch: arguments.deploy_epoch, definition }
     }
+
+    /// Without a uid, only its text tells a job from an earlier one on the same volume.
+    pub fn identity(&self) -> &str {
+        self.uid.as_ref().unwrap_or(&self.definition)
+    }
 }
 
 /// The job's uid, if the operator gave one.

@@ -21,6 +21,11 @@ pub(crate) fn folder(directory: &Path) -> Option<PathBuf> {
     (!is_remote(&location_of(directory))).then(|| directory.join(tiderace_webhook::FOLDER))
 }
 
+/// Lets a run read the rows that the logs in `folder` have, in a process that has taken over from worker 0 and gets no requests.
+pub(crate) fn attach_without_port(plan: &JobPlan, folder: Option<&Path>) -> Result<()> {
+    tiderace_webhook::Webhooks::new().attach(sources(plan), folder)
+}
+
 /// Refuses webhook tables that no client could reach, or whose rows could not be kept. Reads no file.
 pub(crate) fn check_plan(plan: &JobPlan, is_listening: bool, has_folder: bool) -> Result<()> {
     tiderace_webhook::check(sources(plan), is_listening, has_folder)

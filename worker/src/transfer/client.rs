@@ -109,6 +109,10 @@ impl Client {
         self.json(Method::POST, path, serde_json::to_vec(body).map_err(Diagnostic::internal)?)
     }
 
+    pub fn post_bytes(&mut self, path: &str, body: Vec<u8>) -> Result<Vec<u8>, Fault> {
+        self.send(Method::POST, path, body, MESSAGE_BYTES_MAX).map(|(_, reply)| reply)
+    }
+
     pub fn delete(&mut self, path: &str) -> Result<(), Fault> {
         self.json(Method::DELETE, path, Vec::new())
     }

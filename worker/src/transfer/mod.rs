@@ -9,6 +9,7 @@
 mod archive;
 mod client;
 mod commands;
+mod copies;
 mod end;
 mod files;
 mod gather;
@@ -21,9 +22,10 @@ mod start;
 mod wait;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tiderace_engine::sync::lock;
+use tiderace_runner::copies::Copies;
 
 pub(crate) use self::client::{Client, Server};
 pub(crate) use self::commands::{Command, run};
@@ -73,6 +75,7 @@ pub(crate) struct Transfer {
     base: Mutex<Option<PathBuf>>,
     checkpoints: Mutex<Option<Checkpoints>>,
     announcement: Mutex<Option<Announcement>>,
+    copies: OnceLock<Arc<Copies>>,
 }
 
 impl Transfer {
@@ -91,6 +94,7 @@ impl Transfer {
             base: Mutex::default(),
             checkpoints: Mutex::default(),
             announcement: Mutex::default(),
+            copies: OnceLock::new(),
         })
     }
 

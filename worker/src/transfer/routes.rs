@@ -32,6 +32,7 @@ use super::wait::Fault;
 use crate::serve::http::answer::{self, Refusal};
 use crate::serve::http::listener::Caller;
 
+pub(super) const COPIES: &str = "/v1/transfer/copies";
 pub(super) const DECISION: &str = "/v1/transfer/decision";
 pub(super) const FINISHED: &str = "/v1/transfer/finished";
 pub(super) const SAMPLES: &str = "/v1/transfer/samples";
@@ -62,6 +63,7 @@ type Answer = Result<Response, Refusal>;
 /// The routes of a worker or a donor.
 pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
     let of_workers = Router::new()
+        .route(COPIES, post(copies))
         .route(DECISION, get(decision))
         .route(FINISHED, get(finished))
         .route(SAMPLES, post(samples))
@@ -150,6 +152,11 @@ async fn chunk(RawQuery(query): RawQuery, read: impl FnOnce(u64) -> Result<Vec<u
     let read = move || read(offset).map(|chunk| (checksum(&chunk), chunk));
     let (checksum, chunk) = blocking(StatusCode::SERVICE_UNAVAILABLE, read).await?;
     Ok(([(CHECKSUM_HEADER, checksum)], chunk).into_response())
+}
+
+async fn copies(State(transfer): Shared, body: Body) -> Answer {
+    let message = body.map_err(|rejection| Refusal::bad(rejection.body_text()))?;
+    Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.answer_about_copies(&message)).await?.into_response())
 }
 
 async fn decision(State(transfer): Shared) -> Answer {

@@ -1,8 +1,10 @@
 //! A worker process of `run --workers`. It does what a pod does, but reports to its parent instead of the operator.
 
+use std::fs::File;
 use std::io::{self, BufReader};
 use std::net::TcpListener;
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -12,13 +14,17 @@ use tiderace_cluster::{Config, Peers};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Edition, JobPlan, PlanVersion};
-use tiderace_engine::runtime::{Job, ViewFeed, find_checkpoint};
-use tiderace_runner::group::{self, Group, Member};
+use tiderace_engine::runtime::{Job, Outcome, StopReason, ViewFeed, find_checkpoint};
+use tiderace_runner::copies::Copies;
+use tiderace_runner::group::{
+    self, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Failover, Group, Member, OutputFolders,
+};
 use tiderace_runner::{Run, RunEnd, Runner, Stop, StopSignal, checkpoint_options, job_options};
+use tiderace_storage::create_directory;
 
 use super::directory::WorkerDirectory;
 use super::messages::{self, Assignment, Counts, End, Order, Report};
-use super::results;
+use super::{copies, results};
 use crate::cli::exit::Exit;
 use crate::job::connectors::{self, Waits};
 use crate::job::job_file::JobFile;
@@ -28,7 +34,7 @@ use crate::job::{plan_check, secret_files};
 use crate::output::events::Events;
 use crate::output::progress::Silences;
 use crate::run;
-use crate::serving::{self, Sampler, Server};
+use crate::serving::{self, Sampler, Server, ingest};
 
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
 pub(crate) const COMMAND: &str = "run-worker";
@@ -39,6 +45,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_NOTICE: Duration = Duration::from_secs(10);
 /// A pause of this length means that runs keep failing, which the user is told.
 const PAUSE_NOTICE: Duration = Duration::from_secs(1);
+const WITNESS_FILE: &str = ".alive";
 const STOP_ORDER: &str = "stop";
 /// Jobs on one machine are told apart by their certificates.
 const JOB_UID: &str = "local";
@@ -50,6 +57,8 @@ struct Child {
     stop: Arc<StopSignal>,
     /// Set on worker 0 of a job that listens.
     server: Arc<OnceLock<Server>>,
+    /// A file in its folder, kept open to tell whether the folder was removed since.
+    witness: OnceLock<File>,
 }
 
 /// Runs one worker until its parent closes the socket.
@@ -59,7 +68,7 @@ pub(crate) fn main() -> Exit {
     // It was started as /proc/self/exe, and would be listed as `exe`.
     let _cosmetic = rustix::thread::set_name(c"tiderace");
     let child = match Child::connect() {
-        Ok(child) => child,
+        Ok(child) => Arc::new(child),
         Err(error) => {
             eprintln!("error: `tiderace {COMMAND}` is internal to `tiderace run --workers` and received no job: {error}");
             return Exit::Usage;
@@ -71,6 +80,7 @@ pub(crate) fn main() -> Exit {
         Ok(()) => Exit::Success,
         // Only a new process can go on; the parent starts one.
         Err(error) if error.code == Code::RunInterrupted => Exit::Failed,
+        Err(_) if child.has_lost_volume() => Exit::Failed,
         Err(error) => {
             child.report(&Report::Failed(error.into()));
             Exit::Failed
@@ -103,7 +113,7 @@ impl Child {
             let terminations = signals.into_iter().flatten().filter(|signal| i32::from(*signal) == Signal::TERM.as_raw());
             terminations.for_each(|_| terminated.request(Stop::Drain));
         })?;
-        Ok(Self { socket, assignment, stop, server })
+        Ok(Self { socket, assignment, stop, server, witness: OnceLock::new() })
     }
 
     fn report(&self, report: &Report) {
@@ -120,7 +130,12 @@ impl Child {
         matches!(self.stop.requested(), Some(Stop::Order(_)))
     }
 
-    fn run(&self) -> Result<()> {
+    /// Whether its folder was removed while it ran, and a new process can get the state back from the others.
+    fn has_lost_volume(&self) -> bool {
+        self.witness.get().is_some_and(|file| file.metadata().is_ok_and(|file| file.nlink() == 0))
+    }
+
+    fn run(self: &Arc<Self>) -> Result<()> {
         let job = &self.assignment;
         let own = WorkerDirectory::of(&job.directory, job.ordinal);
         let file = JobFile::of_sql(&job.name, &job.sql, job.max_parallelism);
@@ -134,22 +149,33 @@ impl Child {
             .edition(if job.is_first_edition { Edition::First } else { Edition::default() })
             .version(PlanVersion::new(job.plan_version).unwrap_or(PlanVersion::FIRST))
             .inherit(&job.record);
-        let new_plan = || {
+        let new_plan = |ordinal| {
             let mut plan = planner.plan(&file.sql).map_err(planning::first_error)?;
-            results::redirect(&mut plan, &own);
+            results::redirect(&mut plan, &WorkerDirectory::of(&job.directory, ordinal));
             Ok::<_, Diagnostic>(plan)
         };
-        let plan = new_plan()?;
+        let plan = new_plan(job.ordinal)?;
         let mut checkpoints = checkpoint_options(&plan, own.checkpoints(), job.exports_views || job.reopens_finished);
         checkpoints.definition.clone_from(&job.definition);
-        let found = find_checkpoint(&checkpoints, all_cores, job.max_parallelism)?;
-        let group = self.join(&own, found.map_or(0, |found| found.version))?;
+        // With copies, the folder may be outdated or empty until this worker has its lease.
+        let found = (job.copies == 1).then(|| find_checkpoint(&checkpoints, all_cores, job.max_parallelism)).transpose()?;
+        let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
         (options.memory_bytes, options.pin) = (job.memory_bytes, job.pin);
         (options.state_directory, options.checkpoints) = (job.state_directory.clone(), Some(checkpoints));
         let (plan_hash, expects_checkpoint) = (&plan_check::plan_hash(&plan, &file), job.expects_checkpoint);
-        let member = Member { group: &group, plan: &new_plan, plan_hash, expects_checkpoint, job_uid: None, failover: None };
-        let mut reporter = Reporter { child: self, group: &group, secrets: &given.secrets, events, run: Reported::default() };
+        let reporter_of = |ordinal, events| {
+            let (child, group, secrets) = (self.clone(), group.clone(), given.secrets.clone());
+            Reporter { child, ordinal, group, secrets, events, run: Reported::default() }
+        };
+        let events_of = &|ordinal| {
+            self.report(&Report::Note(format!("worker {} takes over from worker {ordinal}", job.ordinal)));
+            Box::new(reporter_of(ordinal, None)) as Box<dyn tiderace_runner::Events>
+        };
+        let (work, output) = (own.path(), &OutputFolders::default());
+        let failover = group.has_failover().then_some(Failover { mirror: None, work, output, progress: &|_| {}, events_of });
+        let member = Member { group: &group, plan: &new_plan, plan_hash, expects_checkpoint, job_uid: None, failover };
+        let mut reporter = reporter_of(job.ordinal, Some(events));
         let (end, run) = Runner::new(options, &self.stop).run_as(&member, plan, &mut reporter)?;
         let end = match (end, &run) {
             (RunEnd::Finished, _) => End::Finished,
@@ -207,16 +233,28 @@ impl Child {
             let tls = job.tls.configs().map_err(|error| group::diagnostic(&error))?;
             config.peers = Some(Peers::new(job.ordinal, job.addresses.clone(), listener, Arc::new(tls)));
         }
-        Group::start(config)
+        if job.copies == 1 {
+            return Group::start(config, None);
+        }
+        (config.link_timeout, config.failover_timeout) = (COPIES_LINK_TIMEOUT, Some(COPIES_FAILOVER_TIMEOUT));
+        config.fault_timeout = Some(FAILOVER_TIMEOUT);
+        // A volume that can't be written fails the next step, with a better message.
+        let witness = create_directory(own.path()).and_then(|()| File::create(own.path().join(WITNESS_FILE)));
+        witness.into_iter().for_each(|file| _ = self.witness.set(file));
+        let settings = copies::settings(&job.directory, job.ordinal, (job.addresses.len(), job.copies), job.epoch.to_string());
+        Group::start(config, Some(Copies::open(settings)?))
     }
 }
 
 /// Passes the runner's events on to the parent.
-struct Reporter<'a> {
-    child: &'a Child,
-    group: &'a Group,
-    secrets: &'a Secrets,
-    events: Events,
+struct Reporter {
+    child: Arc<Child>,
+    /// Of the child, or of a worker that it has taken over.
+    ordinal: usize,
+    group: Arc<Group>,
+    secrets: Secrets,
+    /// The log of the process; only for its own worker.
+    events: Option<Events>,
     run: Reported,
 }
 
@@ -230,14 +268,37 @@ struct Reported {
     awaited: Option<String>,
 }
 
-impl Reporter<'_> {
+impl Reporter {
+    fn is_own(&self) -> bool {
+        self.ordinal == self.group.ordinal
+    }
+
+    fn report(&self, report: Report) {
+        self.child.report(&if self.is_own() { report } else { Report::About(self.ordinal, Box::new(report)) });
+    }
+
+    /// The process of a worker that was taken over may never learn that the job has ended.
+    fn report_end_of_other(&self, run: &Run) {
+        let end = match self.group.state().last_outcome {
+            Some(Outcome::Finished) => End::Finished,
+            Some(Outcome::Stopped(StopReason::Order(_))) => End::Stopped,
+            _ => return,
+        };
+        let job = &self.child.assignment;
+        let export = || results::export_views(&run.plan, &WorkerDirectory::of(&job.directory, self.ordinal));
+        self.report(match job.exports_views.then(export).transpose() {
+            Ok(has_views) => Report::Ended { end, has_views: has_views == Some(true), notes: Vec::new() },
+            Err(error) => Report::Failed(error.into()),
+        });
+    }
+
     /// Sends the console's sample, and the connectors' log.
     fn report_news(&mut self, job: &Job) {
         if self.child.assignment.listen.is_some() && self.run.sampler.is_due(job) {
-            let sample = serving::sample(self.group.ordinal, Some(job), Some(&self.group.status()));
-            self.child.report(&Report::Sample(serving::redacted(sample, |text| self.secrets.redact(text))));
+            let sample = serving::sample(self.ordinal, Some(job), self.is_own().then(|| self.group.status()).as_ref());
+            self.report(Report::Sample(serving::redacted(sample, |text| self.secrets.redact(text))));
         }
-        self.events.take().into_iter().for_each(|note| self.child.report(&Report::Note(note)));
+        self.events.iter().flat_map(Events::take).for_each(|note| self.child.report(&Report::Note(note)));
     }
 
     fn report_progress(&mut self, Run { job, plan, .. }: &Run) {
@@ -247,15 +308,20 @@ impl Reporter<'_> {
         counts.checkpoint = self.group.state().complete;
         counts.is_complete = plan.has_reached_limits(&progress);
         counts.is_abandoned = plan.graph.is_abandoned();
-        self.child.report(&Report::Progress(counts));
+        self.report(Report::Progress(counts));
     }
 }
 
-impl tiderace_runner::Events for Reporter<'_> {
+impl tiderace_runner::Events for Reporter {
     fn starting(&mut self, plan: &JobPlan) -> Result<Option<ViewFeed>> {
-        let Child { assignment: job, server, .. } = self.child;
+        let Child { assignment: job, server, .. } = &*self.child;
         self.run = Reported { at: Some(Instant::now()), ..Reported::default() };
         plan.views.values().for_each(|view| view.set_keeps_final_rows(job.exports_views));
+        if !self.is_own() {
+            let listen = job.listen.as_ref().filter(|_| self.ordinal == 0);
+            listen.iter().try_for_each(|listen| ingest::attach_without_port(plan, listen.resources.ingest_folder.as_deref()))?;
+            return Ok(None);
+        }
         server.get().zip(job.listen.as_ref()).map(|(server, listen)| server.start_run(plan, &listen.resources)).transpose()
     }
 
@@ -277,13 +343,21 @@ impl tiderace_runner::Events for Reporter<'_> {
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
-        self.child.server.get().filter(|_| !matches!(end, RunEnd::Finished)).into_iter().for_each(Server::end_run);
+        self.child
+            .server
+            .get()
+            .filter(|_| self.is_own() && !matches!(end, RunEnd::Finished))
+            .into_iter()
+            .for_each(Server::end_run);
         self.report_progress(run);
+        if !self.is_own() {
+            self.report_end_of_other(run);
+        }
     }
 
     fn rejoining(&mut self, reason: &str, pause: Duration) {
         self.child.server.get().into_iter().for_each(|server| server.record_interruption(self.secrets.redact(reason)));
-        self.child.report(&Report::NextRun);
+        self.report(Report::NextRun);
         if pause >= PAUSE_NOTICE {
             self.child.report(&Report::Note(format!("the job keeps restarting; last cause: {reason}")));
         }

@@ -3,7 +3,8 @@
 //! ```text
 //! DIRECTORY/.lock            held by the parent
 //!           workers.json     how the job was started
-//!           worker-0/        what a pod has on its volume: checkpoints/, raft/; also results/ and views/
+//!           worker-0/        what a pod has on its volume: checkpoints/, raft/, copies/; also results/ and views/
+//!           .results/        once the job has had copies: each worker's results/, which must outlast its folder
 //! ```
 
 use std::fs::{self, File, TryLockError};
@@ -14,11 +15,13 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_runner::Restore;
-use tiderace_storage::{create_directory, replace_file};
+use tiderace_storage::{create_directory, replace_file, sync_directory};
 
 const RECORD_FILE: &str = "workers.json";
 /// The same name as in the directory of a job in one process, so that the two exclude each other.
 const LOCK_FILE: &str = ".lock";
+pub(super) const CHECKPOINTS: &str = "checkpoints";
+const SHARED_RESULTS: &str = ".results";
 const RECORD_BYTES_MAX: u64 = 4096;
 const FORMAT: u32 = 1;
 
@@ -42,6 +45,9 @@ pub(super) struct Record {
     pub epoch: u64,
     /// The job must not start empty.
     pub has_checkpoint: bool,
+    /// The workers' copies are being removed, and no longer count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discards_copies: bool,
 }
 
 /// The directory, locked until this is dropped.
@@ -60,8 +66,16 @@ impl WorkerDirectory {
         Self(directory.join(format!("worker-{ordinal}")))
     }
 
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
     pub fn checkpoints(&self) -> PathBuf {
-        self.0.join("checkpoints")
+        self.0.join(CHECKPOINTS)
+    }
+
+    pub fn copies(&self) -> PathBuf {
+        self.0.join("copies")
     }
 
     pub fn raft(&self) -> PathBuf {
@@ -70,7 +84,15 @@ impl WorkerDirectory {
 
     /// The rows of the bare query with this index.
     pub fn result(&self, index: usize) -> PathBuf {
-        self.0.join(format!("results/{index}"))
+        let is_shared = self.0.with_file_name(SHARED_RESULTS).exists();
+        self.results(is_shared).join(index.to_string())
+    }
+
+    fn results(&self, is_shared: bool) -> PathBuf {
+        match is_shared {
+            true => self.0.with_file_name(SHARED_RESULTS).join(self.0.file_name().unwrap_or_default()),
+            false => self.0.join("results"),
+        }
     }
 
     pub fn views(&self) -> PathBuf {
@@ -131,6 +153,11 @@ impl Record {
             Err(error) => Err(damaged(error.to_string())),
         }
     }
+
+    pub fn write(&self, path: &Path) -> Result<(), Diagnostic> {
+        let text = serde_json::to_vec(self).map_err(io::Error::from);
+        text.and_then(|text| replace_file(path, RECORD_FILE, &text)).map_err(|error| unusable(path, &error))
+    }
 }
 
 /// Refuses to run a job in one process where that would lose what its workers have stored.
@@ -155,20 +182,36 @@ pub(super) fn temporary() -> Result<TempDir, Diagnostic> {
     created.map_err(|error| unusable(&std::env::temp_dir(), &error))
 }
 
+/// Creates a directory if needed, and locks it until the result is dropped.
+pub(super) fn lock(path: &Path) -> Result<File, Diagnostic> {
+    let failed = |error: io::Error| unusable(path, &error);
+    create_directory(path).map_err(failed)?;
+    let lock = File::options().create(true).truncate(false).write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => failed(io::Error::other("it is in use by another process")).hint("stop the other job first"),
+        TryLockError::Error(error) => failed(error),
+    })?;
+    Ok(lock)
+}
+
+/// Durably removes a folder, if it is there.
+pub(super) fn remove_folder(folder: &Path) -> Result<(), Diagnostic> {
+    let remove = || fs::remove_dir_all(folder).and_then(|()| folder.parent().map_or(Ok(()), sync_directory));
+    if folder.exists() { remove().map_err(|error| unusable(folder, &error)) } else { Ok(()) }
+}
+
 impl Directory {
     /// Creates or locks the directory, and counts this start. [`Self::write`] records it.
     pub fn open(path: PathBuf, shape: Shape) -> Result<Self, Diagnostic> {
-        let failed = |error: io::Error| unusable(&path, &error);
-        create_directory(&path).map_err(failed)?;
-        let lock = File::options().create(true).truncate(false).write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => {
-                failed(io::Error::other("it is in use by another process")).hint("stop the other job first")
-            }
-            TryLockError::Error(error) => failed(error),
-        })?;
-        let mut record = Record::read(&path)?.unwrap_or(Record { format: FORMAT, shape, epoch: 0, has_checkpoint: false });
-        (record.shape, record.epoch) = (shape, record.epoch + 1);
+        let lock = lock(&path)?;
+        let mut record = Record::read(&path)?.unwrap_or(Record {
+            format: FORMAT,
+            shape,
+            epoch: 0,
+            has_checkpoint: false,
+            discards_copies: false,
+        });
+        (record.shape, record.epoch, record.discards_copies) = (shape, record.epoch + 1, false);
         Ok(Self { path, record, _lock: lock })
     }
 
@@ -178,8 +221,22 @@ impl Directory {
     }
 
     pub fn write(&self) -> Result<(), Diagnostic> {
-        let text = serde_json::to_vec(&self.record).map_err(io::Error::from);
-        text.and_then(|text| replace_file(&self.path, RECORD_FILE, &text)).map_err(|error| unusable(&self.path, &error))
+        self.record.write(&self.path)
+    }
+
+    /// Moves the rows of bare queries out of the workers' folders if the job has copies, or has had some.
+    pub fn share_results(&self, has_copies: bool) -> Result<(), Diagnostic> {
+        let shared = self.path.join(SHARED_RESULTS);
+        let share = || {
+            create_directory(&shared)?;
+            let workers = (0..self.record.shape.workers).map(|ordinal| WorkerDirectory::of(&self.path, ordinal));
+            for worker in workers.filter(|worker| worker.results(false).exists()) {
+                fs::rename(worker.results(false), worker.results(true)).and_then(|()| sync_directory(&worker.0))?;
+            }
+            sync_directory(&shared)
+        };
+        let is_needed = self.record.shape.collects_results && (has_copies || shared.exists());
+        if is_needed { share().map_err(|error| unusable(&shared, &error)) } else { Ok(()) }
     }
 
     pub fn remove(self) -> io::Result<()> {

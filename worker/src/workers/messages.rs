@@ -31,6 +31,7 @@ pub(super) struct Assignment {
     pub directory: PathBuf,
     pub epoch: u64,
     pub expects_checkpoint: bool,
+    pub copies: usize,
     pub cores: usize,
     pub memory_bytes: usize,
     pub pin: bool,
@@ -85,6 +86,8 @@ pub(super) enum Report {
         notes: Vec<String>,
     },
     Failed(Failure),
+    /// About another worker, which it has taken over.
+    About(usize, Box<Report>),
 }
 
 /// How a worker's part of the job has ended.

@@ -8,6 +8,7 @@
 //! The parent does what the operator and the kubelet do for pods, and takes no part in the job itself.
 
 pub(crate) mod child;
+pub(crate) mod copies;
 mod directory;
 mod messages;
 mod process;
@@ -64,6 +65,7 @@ struct Launch<'a> {
     plan: JobPlan,
     queries: Vec<ViewQuery>,
     shape: Shape,
+    copies: usize,
     restore: Restore,
     /// The checkpoint directory, if the user has named none. It is removed unless the job starts.
     temporary: Option<TempDir>,
@@ -113,6 +115,8 @@ impl<'a> Launch<'a> {
         let temporary = temporary.transpose()?;
         let location = named.as_deref().or(temporary.as_ref().map(TempDir::path)).unwrap_or(Path::new(""));
         let working = WorkingDirectory::open(location, workers, &|text| console.info(text))?;
+        let copies = copies::wanted(file, arguments, workers, location)?;
+        copies::prepare(working.path(), workers, copies, arguments)?;
         let own = StoredCheckpoint::open(working.path())?;
         // Since then the job may have run in one process.
         let before = Record::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
@@ -146,7 +150,7 @@ impl<'a> Launch<'a> {
         let queries =
             arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
         let listen = Listen::decide(&arguments.serving, &plan, temporary.is_none().then(|| restore.directory()))?;
-        Ok(Self { console, file, given, plan, queries, shape, restore, temporary, listen })
+        Ok(Self { console, file, given, plan, queries, shape, copies, restore, temporary, listen })
     }
 
     fn run(&mut self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
@@ -163,6 +167,7 @@ impl<'a> Launch<'a> {
         let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape)?;
         // A worker's folder without the record would count as damage.
         directory.write()?;
+        directory.share_results(self.copies > 1)?;
         let options = run::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
         let target = self.restore.target(&self.plan, &options, Some(self.shape.workers))?;
         let starting = Starting { console, file: self.file, given: &self.given, arguments: &arguments.restore };
@@ -188,6 +193,9 @@ impl<'a> Launch<'a> {
             && matches!(outcome, Outcome::Ended(_) | Outcome::Served(_))
         {
             outcome = other;
+        }
+        if let Err(error) = copies::bring_home(&directory.path, &directory.record, false) {
+            console.info(&format!("a worker's folder may be outdated until the job resumes: {}", error.message));
         }
         // What is left was for a start that has failed; the next one would remove it, too.
         drop(restore::discard(&target));
@@ -234,6 +242,7 @@ impl<'a> Launch<'a> {
             directory: directory.path.clone(),
             epoch: directory.record.epoch,
             expects_checkpoint: directory.record.has_checkpoint,
+            copies: self.copies,
             cores: self.shape.cores,
             memory_bytes: options.memory_bytes,
             pin: options.pin,

@@ -234,6 +234,7 @@ impl Supervisor {
                 self.last_notes.extend(notes);
             }
             Report::Failed(failure) => return Err(failure.into()),
+            Report::About(worker, report) => self.record(worker, *report)?,
         }
         Ok(())
     }

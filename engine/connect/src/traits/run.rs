@@ -3,7 +3,7 @@
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use twox_hash::XxHash3_64;
@@ -19,10 +19,17 @@ pub trait RunFlags: fmt::Debug + Send + Sync {
     fn is_stopped(&self) -> bool;
 }
 
-/// Copies the job's checkpoint directory to an object store.
+/// Copies a worker's checkpoint directory to an object store, or to other workers.
 pub trait FileMirror: fmt::Debug + Send + Sync {
     /// See [`JobRun::persist_files`].
     fn persist(&self) -> Result<()>;
+
+    /// Copies a range that was just written to a log, and the file's length. Only other workers keep logs, and they learn of a change
+    /// to one in no other way.
+    #[doc(hidden)]
+    fn persist_write(&self, _file: &Path, _range: Range<u64>) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// One run of a job, as one source or sink sees it.
@@ -106,9 +113,16 @@ impl JobRun {
         Self { mirror: Some(mirror), ..self }
     }
 
-    /// Makes the synced files in [`RunCheckpoints::folder`] outlast this machine, if the checkpoints are on an object store.
+    /// Makes the synced files in [`RunCheckpoints::folder`] outlast this machine, if the checkpoints do.
     pub fn persist_files(&self) -> Result<()> {
         self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.persist())
+    }
+
+    /// For a connector that keeps a log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mirror(&self) -> Option<Arc<dyn FileMirror>> {
+        self.mirror.clone()
     }
 
     /// Sets [`Self::write_history`] and [`Self::has_updates`].

@@ -152,7 +152,16 @@ mod tests {
         let (root, log) = (folder.path(), &log.unwrap());
         let open = |cores| {
             Store::open(
-                &StoreOptions { root, table: "t", layout: format.layout(), log, keys, cores, memory_bytes: usize::MAX },
+                &StoreOptions {
+                    root,
+                    table: "t",
+                    layout: format.layout(),
+                    log,
+                    keys,
+                    cores,
+                    memory_bytes: usize::MAX,
+                    mirror: None,
+                },
                 None,
             )
             .unwrap()

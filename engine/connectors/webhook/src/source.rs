@@ -94,7 +94,16 @@ impl WebhookSource {
         let (root, checkpoints) = folder.as_deref().zip(run.checkpoints.as_ref()).ok_or_else(|| self.needs_disk())?;
         let Table { name, settings, format, .. } = &*self.table;
         let cores = run.local_cores().len();
-        let options = StoreOptions { root, table: name, layout: format.layout(), log, keys: settings.keys, cores, memory_bytes };
+        let options = StoreOptions {
+            root,
+            table: name,
+            layout: format.layout(),
+            log,
+            keys: settings.keys,
+            cores,
+            memory_bytes,
+            mirror: run.mirror(),
+        };
         Store::open(&options, Cursor::find(&checkpoints.positions)?.as_ref())
     }
 

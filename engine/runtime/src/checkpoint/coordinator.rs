@@ -13,6 +13,7 @@ use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord,
 use super::Directory;
 use super::directory::{UNDO_FOLDER, table_folder};
 use super::manifest::CoreNote;
+use super::mirror::{Mirror, Replication, Standbys};
 use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::remote::Remote;
@@ -47,6 +48,8 @@ pub(crate) struct Coordinator {
     inherited: Vec<Inherited>,
     /// Set if the volume is mirrored to an object store.
     remote: Option<Arc<Remote>>,
+    /// That store, or the worker's standbys.
+    mirror: Option<Arc<dyn Mirror>>,
     /// The sources that follow checkpoints.
     followers: Vec<(String, SourceRef)>,
     /// The result of [`crate::connect::TwoPhaseCommit::begin_checkpoints`] for each of `sinks`.
@@ -131,6 +134,7 @@ impl Coordinator {
         graph: &Graph,
         options: &JobOptions,
         control: Arc<Control>,
+        standbys: Option<Arc<dyn Standbys>>,
     ) -> Result<Self> {
         directory.resume_from(state)?;
         let placement = directory.placement;
@@ -151,7 +155,13 @@ impl Coordinator {
         if let Some(found) = directory.found.as_ref().filter(|_| !directory.is_published) {
             tables.check(&found.parts[placement.worker], directory.path())?;
         }
-        let undo = undo_logs(&directory, graph, options, version)?;
+        let remote = Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new);
+        let mirror = standbys.map(|standbys| {
+            let (volume, control) = (directory.path().to_owned(), control.clone());
+            Arc::new(Replication { standbys, volume, worker: placement.worker, control }) as Arc<dyn Mirror>
+        });
+        let mirror = mirror.or_else(|| remote.clone().map(|remote| remote as _));
+        let undo = undo_logs(&directory, graph, options, version, mirror.clone().map(|mirror| mirror as _))?;
         Ok(Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
@@ -160,7 +170,8 @@ impl Coordinator {
             publisher: Publisher::new(tables, control.clone()),
             inherited: undo.inherited()?,
             undo,
-            remote: Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new),
+            remote,
+            mirror,
             control,
             sinks,
             committed: OnceLock::new(),
@@ -185,15 +196,15 @@ impl Coordinator {
     /// Records the run on the volume, and has the sinks fence earlier runs.
     pub(crate) fn begin(&self, state: &State, run: &JobRun) -> Result<()> {
         self.directory.record_run()?;
-        self.on_remote(|remote| remote.begin(self.directory.run))?;
+        self.on_mirror(|mirror| mirror.begin(self.directory.run))?;
         if let Some(revisions) = self.revisions() {
             revisions.store(&state.revisions)?;
         }
         for ((name, sink), is_updated) in self.publisher.tables.0.iter().zip(&self.updated) {
-            let mut run = run.with_checkpoints(self.of_table(name)).with_write_history(self.undo.stamps.history(), *is_updated);
-            if let Some(remote) = &self.remote {
-                run = run.with_mirror(remote.clone());
-            }
+            let mut run = self
+                .with_mirror(run)
+                .with_checkpoints(self.of_table(name))
+                .with_write_history(self.undo.stamps.history(), *is_updated);
             if is_new_target(&self.directory, name, sink) {
                 run = run.with_new_target();
             }
@@ -218,7 +229,7 @@ impl Coordinator {
         if let Some(found) = self.directory.found.as_ref().filter(|_| !self.directory.is_published) {
             if let Some(sending) = &found.parts[self.directory.placement.worker].sending {
                 tables.commit(&tables.batch(sending.version, found.time_us, &sending.pieces), |_| {})?;
-                self.on_remote(Remote::tidy)?;
+                self.on_mirror(|mirror| mirror.persist())?;
             }
             let batch = self.batch_of(found)?;
             tables.commit(&batch, |_| {})?;
@@ -242,6 +253,7 @@ impl Coordinator {
 
     /// The run as the source of this name sees it.
     pub(crate) fn run_of_source(&self, run: &JobRun, name: &str) -> JobRun {
+        let run = self.with_mirror(run);
         if !self.directory.has_position_of(name) {
             return run.with_checkpoints(RunCheckpoints { version: 0, ..self.of_table(name) });
         }
@@ -344,7 +356,7 @@ impl Coordinator {
         drop(collected);
         let mut part = Part { cores, pieces: pieces.collect(), sending: None, sinks: Some(self.sink_records()) };
         self.publisher.carry_into(&mut part);
-        self.on_remote(Remote::upload_part)?;
+        self.on_mirror(|mirror| mirror.prepare(&part.cores))?;
         Ok(Command::Prepared { version, part, time_us, ending, withheld })
     }
 
@@ -362,7 +374,7 @@ impl Coordinator {
     pub(crate) fn store(&self, state: &State) -> Result<()> {
         if let Some(checkpoint) = &state.checkpoint {
             self.directory.store(checkpoint)?;
-            self.on_remote(|remote| remote.commit(checkpoint.version))?;
+            self.on_mirror(|mirror| mirror.commit(checkpoint))?;
             self.collected().stored = Some(checkpoint.clone());
         }
         Ok(())
@@ -404,7 +416,7 @@ impl Coordinator {
         if batch.is_whole() {
             self.directory.mark_published(batch.version)?;
         }
-        self.on_remote(Remote::tidy)?;
+        self.on_mirror(|mirror| mirror.persist())?;
         self.control.checkpoints.published(batch.version);
         Ok(())
     }
@@ -433,11 +445,15 @@ impl Coordinator {
             self.undo.remove_earlier();
             self.revisions().inspect(|revisions| revisions.remove_old(&self.sinks));
         }
-        self.on_remote(Remote::tidy)
+        self.on_mirror(|mirror| mirror.persist())
     }
 
-    fn on_remote(&self, call: impl FnOnce(&Remote) -> Result<()>) -> Result<()> {
-        self.remote.as_deref().map_or(Ok(()), call)
+    fn on_mirror(&self, call: impl FnOnce(&dyn Mirror) -> Result<()>) -> Result<()> {
+        self.mirror.as_deref().map_or(Ok(()), call)
+    }
+
+    fn with_mirror(&self, run: &JobRun) -> JobRun {
+        self.mirror.iter().fold(run.clone(), |run, mirror| run.with_mirror(mirror.clone()))
     }
 
     fn revisions(&self) -> Option<&Revisions> {
@@ -456,12 +472,6 @@ impl Coordinator {
     }
 }
 
-impl FileMirror for Remote {
-    fn persist(&self) -> Result<()> {
-        self.tidy()
-    }
-}
-
 /// See [`JobRun::is_new_target`].
 fn is_new_target(directory: &Directory, name: &str, sink: &SinkRef) -> bool {
     let records = directory.found.as_ref().and_then(|found| found.parts[directory.placement.worker].sinks.as_ref());
@@ -469,7 +479,13 @@ fn is_new_target(directory: &Directory, name: &str, sink: &SinkRef) -> bool {
     records.is_some_and(|records| !records.iter().any(|record| record.table == table_of(name) && record.target == target))
 }
 
-fn undo_logs(directory: &Directory, graph: &Graph, options: &JobOptions, version: u64) -> Result<UndoLogs> {
+fn undo_logs(
+    directory: &Directory,
+    graph: &Graph,
+    options: &JobOptions,
+    version: u64,
+    mirror: Option<Arc<dyn FileMirror>>,
+) -> Result<UndoLogs> {
     let superseded = directory.start().into_iter().flat_map(|start| &start.superseded).map(PathBuf::as_path);
     let layout = format!("{} {} {:?} {}", directory.job, directory.definition, directory.placement, options.max_parallelism);
     let writers = graph.nodes.iter().filter_map(|node| {
@@ -490,5 +506,14 @@ fn undo_logs(directory: &Directory, graph: &Graph, options: &JobOptions, version
         others.unknown,
         directory.start(),
     )?;
-    Ok(UndoLogs { folders, stamps, run: directory.run, version, cores: directory.placement.cores(), writers: writers.collect() })
+    let stamps = Arc::new(stamps.with_mirror(mirror.clone()));
+    Ok(UndoLogs {
+        folders,
+        stamps,
+        mirror,
+        run: directory.run,
+        version,
+        cores: directory.placement.cores(),
+        writers: writers.collect(),
+    })
 }

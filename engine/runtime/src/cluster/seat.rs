@@ -6,6 +6,7 @@ use std::time::Duration;
 use tiderace_operators::in_final_result;
 use tiderace_protocol::{Command, Join, LocalLog, Log, Outcome, Phase, Proposal, State, Step, StopReason, Ticket};
 
+use crate::checkpoint::Standbys;
 use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 
@@ -19,6 +20,8 @@ pub(crate) struct Seat {
     pub join: Join,
     /// See [`super::Worker::with_job_uid`].
     pub job_uid: Option<String>,
+    /// See [`super::Worker::with_standbys`].
+    pub standbys: Option<Arc<dyn Standbys>>,
     /// Set by the first request to stop.
     pub stop_request: OnceLock<StopReason>,
     /// Set when the run has finished or stopped on all workers.
@@ -27,7 +30,7 @@ pub(crate) struct Seat {
 
 impl Seat {
     pub(super) fn new(log: Arc<dyn Log>, worker: usize, ticket: Ticket, join: Join) -> Self {
-        Self { log, worker, ticket, join, job_uid: None, stop_request: OnceLock::new(), outcome: OnceLock::new() }
+        Self { log, worker, ticket, join, job_uid: None, standbys: None, stop_request: OnceLock::new(), outcome: OnceLock::new() }
     }
 
     /// The seat of a job that runs in this process alone.

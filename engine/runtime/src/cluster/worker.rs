@@ -8,6 +8,7 @@ use tiderace_protocol::{Join, LocalLog, Log, Network, State, Ticket};
 
 use super::Seat;
 use super::loopback::Loopback;
+use crate::checkpoint::Standbys;
 
 /// One of the processes that run a job together. It outlives the runs that it takes part in.
 #[derive(Clone, Debug)]
@@ -24,6 +25,7 @@ pub struct Worker {
     /// What all of its joins have in common.
     join: Join,
     job_uid: Option<String>,
+    standbys: Option<Arc<dyn Standbys>>,
 }
 
 impl Worker {
@@ -32,7 +34,19 @@ impl Worker {
     pub fn new(index: usize, workers: usize, incarnation: u64, log: Arc<dyn Log>, network: Arc<dyn Network>) -> Self {
         let process = RandomState::new().hash_one(std::process::id());
         let (attempts, join) = (Arc::default(), Join::default());
-        Self { index, workers, network, shares_process: false, log, incarnation, process, attempts, join, job_uid: None }
+        Self {
+            index,
+            workers,
+            network,
+            shares_process: false,
+            log,
+            incarnation,
+            process,
+            attempts,
+            join,
+            job_uid: None,
+            standbys: None,
+        }
     }
 
     /// Names its build and plan. No run starts unless all workers have the same.
@@ -46,6 +60,13 @@ impl Worker {
     #[must_use]
     pub fn with_job_uid(self, job_uid: Option<String>) -> Self {
         Self { job_uid, ..self }
+    }
+
+    /// Has its checkpoints and logs copied to other workers before they count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_standbys(self, standbys: Option<Arc<dyn Standbys>>) -> Self {
+        Self { standbys, ..self }
     }
 
     /// Says whether the job is known to have had a checkpoint. It then fails with TR-5003 instead of starting empty.
@@ -85,7 +106,7 @@ impl Worker {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let ticket = Ticket { incarnation: self.incarnation, process: self.process, attempt };
         let mut seat = Seat::new(self.log.clone(), self.index, ticket, self.join.clone());
-        seat.job_uid.clone_from(&self.job_uid);
+        (seat.job_uid, seat.standbys) = (self.job_uid.clone(), self.standbys.clone());
         seat
     }
 }

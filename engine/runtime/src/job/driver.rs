@@ -308,7 +308,7 @@ impl Driver {
         let Some(directory) = self.directory.take() else {
             return sinks.iter().try_for_each(|(name, sink)| sink.planned().begin(&run).map_err(|e| at_node(e, "sink", name)));
         };
-        let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, control.clone())?);
+        let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, control.clone(), seat.standbys.clone())?);
         let (publishing, postponing, seat, tick_ms) =
             (coordinator.clone(), coordinator.clone(), seat.clone(), options.interval_ms);
         self.coordinator = Some(coordinator.clone());

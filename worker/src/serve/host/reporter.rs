@@ -1,5 +1,6 @@
 //! Turns the runner's events into the pod's status, log and spans.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use crate::job::connectors::{self, Waits, gist};
 use crate::job::counters::without_state;
 use crate::job::{machine, pod_memory};
 use crate::serve::volume::exceptions::Refused;
+use crate::serving::ingest;
 
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
 const FIRST_EPOCH_WAIT: Duration = Duration::from_secs(1);
@@ -28,9 +30,18 @@ const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct TakenOver {
     pub ordinal: usize,
     pub clients: Option<Arc<Clients>>,
+    /// Its copy of that worker's webhook logs.
+    pub ingest_folder: Option<PathBuf>,
 }
 
 impl Events for TakenOver {
+    fn starting(&mut self, plan: &JobPlan) -> Result<Option<ViewFeed>> {
+        if self.ordinal == 0 {
+            ingest::attach_without_port(plan, self.ingest_folder.as_deref())?;
+        }
+        Ok(None)
+    }
+
     fn started(&mut self, run: &Run) {
         self.clients.iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
     }

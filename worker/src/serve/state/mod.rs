@@ -1,5 +1,6 @@
 //! How a pod finds its job's checkpoints.
 
+pub(crate) mod copies;
 pub(crate) mod empty_start;
 pub(crate) mod folders;
 pub(crate) mod ordered;

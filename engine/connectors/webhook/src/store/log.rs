@@ -5,12 +5,16 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tiderace_base::error::{Code, Diagnostic, Result};
-use tiderace_storage::{FileDevice, Lsn, Wal, WalEntry, WalError, WalOptions, sync_directory};
+use tiderace_connect::connect::FileMirror;
+use tiderace_storage::{Lsn, Wal, WalEntry, WalError, WalOptions, sync_directory};
 
+use super::device::MirroredDevice;
+use crate::lock;
 use crate::record::{Receipt, Record};
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(600);
@@ -32,18 +36,25 @@ impl Entry {
 
 pub(super) struct Log {
     folder: PathBuf,
-    wal: Wal<FileDevice>,
+    wal: Wal<MirroredDevice>,
     /// The records that were not released, in order.
     pub entries: VecDeque<Entry>,
 }
 
 impl Log {
     /// Opens the log, and passes each record's receipt to `found`. Creates it unless it `must_exist`.
-    pub fn open(folder: PathBuf, segment_bytes: u64, must_exist: bool, found: &mut impl FnMut(Receipt)) -> Result<Self> {
-        let device = FileDevice::open(&folder).map_err(|error| failed(&folder, error))?;
+    pub fn open(
+        folder: PathBuf,
+        segment_bytes: u64,
+        must_exist: bool,
+        mirror: Option<Arc<dyn FileMirror>>,
+        found: &mut impl FnMut(Receipt),
+    ) -> Result<Self> {
+        let device = MirroredDevice::open(&folder, mirror).map_err(|error| failed(&folder, error))?;
         if sync_segments(&folder).map_err(|error| failed(&folder, error))? == 0 && must_exist {
             return Err(failed(&folder, "its files are missing"));
         }
+        let failure = device.failure.clone();
         let options = WalOptions { segment_bytes, ..WalOptions::new(RandomState::new().hash_one(&folder)) };
         let (mut entries, mut has_unknown) = (VecDeque::new(), false);
         let wal = Wal::open(device, options, |lsn, entry| {
@@ -56,7 +67,7 @@ impl Log {
                 has_unknown = true;
             }
         });
-        let wal = wal.map_err(|error| failed(&folder, error))?;
+        let wal = wal.map_err(|error| lock(&failure).take().unwrap_or_else(|| failed(&folder, error)))?;
         if has_unknown { Err(failed(&folder, UNKNOWN_RECORD)) } else { Ok(Self { folder, wal, entries }) }
     }
 
@@ -68,7 +79,9 @@ impl Log {
     /// Appends records, and makes them durable.
     pub fn write(&mut self, records: &[Record]) -> Result<()> {
         let appended = records.iter().try_for_each(|record| self.append(record));
-        appended.and_then(|()| self.sync()).map_err(|error| failed(&self.folder, error))
+        appended
+            .and_then(|()| self.sync())
+            .map_err(|error| lock(&self.wal.device_mut().failure).clone().unwrap_or_else(|| failed(&self.folder, error)))
     }
 
     pub fn read(&mut self, lsn: Lsn) -> Result<Record> {
@@ -135,7 +148,7 @@ mod tests {
     #[test]
     fn released_segments_leave_the_disk_and_the_rest_can_be_read() {
         let folder = tempfile::tempdir().unwrap();
-        let open = |must_exist| Log::open(folder.path().to_owned(), 2 << 20, must_exist, &mut drop);
+        let open = |must_exist| Log::open(folder.path().to_owned(), 2 << 20, must_exist, None, &mut drop);
         let record = |sequence| Record {
             receipt: Receipt { sequence, ..Receipt::default() },
             body: vec![sequence as u8; 900_000].into(),

@@ -1,5 +1,6 @@
 //! A table's folder: its logs of requests, its log of idempotency keys, and the threads that write them.
 
+mod device;
 mod log;
 mod manifest;
 mod resume;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::FileMirror;
 use twox_hash::XxHash3_64;
 
 use self::log::{Entry, Log, failed};
@@ -36,6 +38,7 @@ pub(crate) struct StoreOptions<'a> {
     pub keys: KeyLimits,
     pub cores: usize,
     pub memory_bytes: usize,
+    pub mirror: Option<Arc<dyn FileMirror>>,
 }
 
 /// Dropping it closes the queue, finishes the writes and unlocks the folder.
@@ -62,10 +65,11 @@ impl Store {
             recovered.keys.insert(receipt);
         };
         let writers = options.cores.clamp(1, LOGS_MAX);
-        let key_log = Log::open(folder.join("keys"), KEY_SEGMENT_BYTES, manifest.logs > 0, &mut found)?;
-        let mut logs = open_logs(&folder, &manifest, writers, &mut found)?;
+        let key_log = Log::open(folder.join("keys"), KEY_SEGMENT_BYTES, manifest.logs > 0, options.mirror.clone(), &mut found)?;
+        let mut logs = open_logs(&folder, &manifest, writers, options.mirror.as_ref(), &mut found)?;
         let start = begin_run(&mut manifest, &logs, options, cursor)?;
         manifest.write(&folder)?;
+        options.mirror.iter().try_for_each(|mirror| mirror.persist())?;
 
         manifest.lost.iter().for_each(|lost| recovered.keys.forget(lost));
         recovered.next = logs.iter().map(Log::end).fold(start.next, u64::max);
@@ -169,7 +173,7 @@ pub(crate) fn check_other_tables(root: &Path, tables: &[&str]) -> Result<()> {
         let Some(manifest) = Manifest::read(&folder)?.filter(|manifest| !tables.contains(&manifest.table.as_str())) else {
             continue;
         };
-        if open_logs(&folder, &manifest, 0, &mut drop)?.iter().any(|log| log.end() > manifest.checkpointed) {
+        if open_logs(&folder, &manifest, 0, None, &mut drop)?.iter().any(|log| log.end() > manifest.checkpointed) {
             return Err(unread_rows(&manifest.table, &format!("the job no longer reads its log in {}", folder.display())));
         }
     }
@@ -177,8 +181,15 @@ pub(crate) fn check_other_tables(root: &Path, tables: &[&str]) -> Result<()> {
 }
 
 /// Opens all logs that the table has ever had, and adds more up to `count`.
-fn open_logs(folder: &Path, manifest: &Manifest, count: usize, found: &mut impl FnMut(Receipt)) -> Result<Vec<Log>> {
-    let open = |index| Log::open(folder.join(format!("core-{index}")), SEGMENT_BYTES, index < manifest.logs, found);
+fn open_logs(
+    folder: &Path,
+    manifest: &Manifest,
+    count: usize,
+    mirror: Option<&Arc<dyn FileMirror>>,
+    found: &mut impl FnMut(Receipt),
+) -> Result<Vec<Log>> {
+    let open =
+        |index| Log::open(folder.join(format!("core-{index}")), SEGMENT_BYTES, index < manifest.logs, mirror.cloned(), found);
     (0..count.max(manifest.logs)).map(open).collect()
 }
 

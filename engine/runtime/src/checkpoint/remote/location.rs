@@ -131,7 +131,11 @@ impl WorkingDirectory {
     #[must_use]
     pub fn probe(&self) -> Option<StorageProbe> {
         let Origin { url, worker, .. } = self.origin.as_ref()?;
-        Some(StorageProbe { file: self.path.with_extension("probe"), url: url.clone(), worker: *worker, bucket: OnceLock::new() })
+        Some(StorageProbe {
+            file: self.path.with_extension("probe"),
+            remote: Some((url.clone(), *worker)),
+            bucket: OnceLock::new(),
+        })
     }
 
     /// Deletes the local copy of a bucket's files, to free their space.

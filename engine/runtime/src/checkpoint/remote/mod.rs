@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! start:       download ─▶ plan, stage, load ─▶ begin: claim the log ─▶ sinks begin
-//! checkpoint:  cores and sinks write ─▶ upload_part ─▶ Prepared ─▶ manifest ─▶ commit ─▶ Stored ─▶ publish ─▶ tidy
+//! checkpoint:  cores and sinks write ─▶ prepare ─▶ Prepared ─▶ manifest ─▶ commit ─▶ Stored ─▶ publish ─▶ persist
 //! ```
 //! `docs/design/object-stores.md` has the reasons.
 
@@ -20,8 +20,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tiderace_protocol::WORKERS_MAX;
-use tiderace_storage::{DirectoryStore, read_checkpoint};
+use tiderace_protocol::{Checkpoint, CorePart, WORKERS_MAX};
+use tiderace_storage::DirectoryStore;
 
 pub(crate) use self::bucket::Outage;
 pub use self::bucket::is_remote;
@@ -33,12 +33,12 @@ use self::bucket::Bucket;
 use self::location::{Session, lost};
 use self::log::Log;
 use self::mirror::{Mirror, is_piece, volume};
-use super::core::tables_failed;
-use super::directory::{JOB_FILE, TABLE_PREFIX, failed, manifest_name, newest, note_name};
+use super::directory::{JOB_FILE, TABLE_PREFIX, failed, manifest_name, newest};
+use super::mirror::files_of_part;
+use crate::connect::FileMirror;
 use crate::cores::undo::needs_undo_log;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, NodeSpec, Role, SinkSpec};
-use crate::ids::CoreId;
 
 /// One worker's connection to the bucket, for one run. After an error the run must end.
 #[derive(Debug)]
@@ -91,64 +91,6 @@ impl Remote {
         Ok(Some(Self { root: root.to_owned(), volume, worker, session, own, departed, has_committed }))
     }
 
-    /// Fences earlier runs, and stores the volume as it is. Fails if another process has written since the download.
-    pub(crate) fn begin(&self, run: u64) -> Result<()> {
-        let mirrors = || self.departed.iter().map(|(worker, mirror)| (*worker, mirror)).chain([(self.worker, &self.own)]);
-        // The own volume comes first: if another process is alive, that is where it shows.
-        for (worker, mirror) in mirrors().rev() {
-            mirror.claim(&self.session.id, run, self.session.downloaded.get(&worker).copied().unwrap_or(0))?;
-        }
-        for (_, mirror) in mirrors() {
-            mirror.upload_data()?;
-            // Only a commit can tell a file that is no longer needed from one that was lost, but what a start has removed from
-            // a sink's folder must not come back.
-            mirror.record(|path| path.contains(TABLE_PREFIX) && !is_piece(path), |_| self.check_not_lost())?;
-        }
-        Ok(())
-    }
-
-    /// Uploads this worker's tables and outbox pieces of the next checkpoint.
-    pub(crate) fn upload_part(&self) -> Result<()> {
-        self.own.upload_data()?;
-        // Once this is reported, another worker may commit the checkpoint.
-        if self.session.workers > 1 { self.own.record(|_| false, |_| self.check_not_lost()) } else { Ok(()) }
-    }
-
-    /// Commits the checkpoint whose manifest was just stored. Fails if another process has taken over.
-    pub(crate) fn commit(&self, version: u64) -> Result<()> {
-        let manifest = self.volume.join(manifest_name(version).as_str());
-        let text = fs::read_to_string(self.root.join(&manifest)).map_err(|_| lost(&self.root, &manifest.to_string_lossy()))?;
-        let is_named = |path: &str| is_piece(path) && path.rsplit('/').next().is_some_and(|name| text.contains(name));
-        let needed = self.files_of_newest()?;
-        self.own.record(
-            |path| !is_named(path),
-            |files| match needed
-                .iter()
-                .chain([&manifest])
-                .map(|path| path.to_string_lossy())
-                .find(|path| !files.contains_key(&**path))
-            {
-                Some(missing) => Err(lost(&self.root, &missing)),
-                None => self.check_not_lost(),
-            },
-        )?;
-        self.has_committed.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Stores what was noted since the commit, such as the progress of sinks, and removes objects that are no longer needed.
-    pub(crate) fn tidy(&self) -> Result<()> {
-        self.own.record(|_| false, |_| self.check_not_lost())?;
-        self.own.remove_unused();
-        if self.has_committed.load(Ordering::Relaxed) {
-            for (_, mirror) in self.departed.iter().filter(|(_, mirror)| mirror.is_removed()) {
-                mirror.record(|_| true, |_| self.check_not_lost())?;
-                mirror.remove_unused();
-            }
-        }
-        Ok(())
-    }
-
     /// See [`no_undo_log`].
     pub(crate) fn no_undo_log(&self, sink: &str) -> Diagnostic {
         no_undo_log(sink, &self.session.url)
@@ -167,14 +109,68 @@ impl Remote {
         let path = self.root.join(&self.volume);
         let manifest = newest(&path, &DirectoryStore::open(&path).map_err(|error| failed(&path, &error))?)?;
         let checkpoint = manifest.ok_or_else(|| lost(&self.root, "its manifest"))?.checkpoint("");
-        let (mut files, cores) = (Vec::new(), checkpoint.parts.get(self.worker).map_or(&[][..], |part| &part.cores));
-        for (core, part) in (self.worker * cores.len()..).zip(cores) {
-            let folder = self.volume.join(format!("core-{core}"));
-            let local = self.root.join(&folder);
-            let (_, tables) = read_checkpoint(&local, part.version).map_err(|error| tables_failed(&local, &error))?;
-            files.extend(tables.files().iter().map(|(file, _)| folder.join(file.as_str())));
-            files.push(self.volume.join(note_name(part.version, CoreId(core as u16)).as_str()));
+        let cores = checkpoint.parts.get(self.worker).map_or(&[][..], |part| &part.cores);
+        Ok(files_of_part(&path, self.worker, cores)?.iter().map(|file| self.volume.join(file)).collect())
+    }
+}
+
+impl super::mirror::Mirror for Remote {
+    /// Fails if another process has written since the download.
+    fn begin(&self, run: u64) -> Result<()> {
+        let mirrors = || self.departed.iter().map(|(worker, mirror)| (*worker, mirror)).chain([(self.worker, &self.own)]);
+        // The own volume comes first: if another process is alive, that is where it shows.
+        for (worker, mirror) in mirrors().rev() {
+            mirror.claim(&self.session.id, run, self.session.downloaded.get(&worker).copied().unwrap_or(0))?;
         }
-        Ok(files)
+        for (_, mirror) in mirrors() {
+            mirror.upload_data()?;
+            // Only a commit can tell a file that is no longer needed from one that was lost, but what a start has removed from
+            // a sink's folder must not come back.
+            mirror.record(|path| path.contains(TABLE_PREFIX) && !is_piece(path), |_| self.check_not_lost())?;
+        }
+        Ok(())
+    }
+
+    fn prepare(&self, _cores: &[CorePart]) -> Result<()> {
+        self.own.upload_data()?;
+        // Once this is reported, another worker may commit the checkpoint.
+        if self.session.workers > 1 { self.own.record(|_| false, |_| self.check_not_lost()) } else { Ok(()) }
+    }
+
+    /// Fails if another process has taken over.
+    fn commit(&self, checkpoint: &Checkpoint) -> Result<()> {
+        let manifest = self.volume.join(manifest_name(checkpoint.version).as_str());
+        let text = fs::read_to_string(self.root.join(&manifest)).map_err(|_| lost(&self.root, &manifest.to_string_lossy()))?;
+        let is_named = |path: &str| is_piece(path) && path.rsplit('/').next().is_some_and(|name| text.contains(name));
+        let needed = self.files_of_newest()?;
+        self.own.record(
+            |path| !is_named(path),
+            |files| match needed
+                .iter()
+                .chain([&manifest])
+                .map(|path| path.to_string_lossy())
+                .find(|path| !files.contains_key(&**path))
+            {
+                Some(missing) => Err(lost(&self.root, &missing)),
+                None => self.check_not_lost(),
+            },
+        )?;
+        self.has_committed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl FileMirror for Remote {
+    /// Stores what was noted since the commit, such as the progress of sinks, and removes objects that are no longer needed.
+    fn persist(&self) -> Result<()> {
+        self.own.record(|_| false, |_| self.check_not_lost())?;
+        self.own.remove_unused();
+        if self.has_committed.load(Ordering::Relaxed) {
+            for (_, mirror) in self.departed.iter().filter(|(_, mirror)| mirror.is_removed()) {
+                mirror.record(|_| true, |_| self.check_not_lost())?;
+                mirror.remove_unused();
+            }
+        }
+        Ok(())
     }
 }

@@ -10,19 +10,25 @@ use super::log::Log;
 use crate::checkpoint::unusable;
 use crate::error::{Code, Result};
 
-/// Writes to the volume and the bucket of a [`WorkingDirectory`](super::WorkingDirectory), and leaves nothing there. Its calls
-/// block, and don't wait out an outage.
+/// Writes to a worker's volume and to its bucket, if it has one, and leaves nothing there. Its calls block, and don't wait out an
+/// outage.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct StorageProbe {
     pub(super) file: PathBuf,
-    pub(super) url: PathBuf,
-    pub(super) worker: usize,
+    /// The job's location, and the worker.
+    pub(super) remote: Option<(PathBuf, usize)>,
     /// Opened at first use, as its client has threads.
     pub(super) bucket: OnceLock<Result<Bucket<'static>>>,
 }
 
 impl StorageProbe {
+    /// For a worker without a bucket.
+    #[must_use]
+    pub fn of_volume(file: PathBuf) -> Self {
+        Self { file, remote: None, bucket: OnceLock::new() }
+    }
+
     /// Writes and syncs a file.
     pub fn write_volume(&self) -> Result<()> {
         let written = File::create(&self.file).and_then(|mut file| file.write_all(b"probe").and_then(|()| file.sync_all()));
@@ -31,7 +37,8 @@ impl StorageProbe {
 
     /// Creates and removes an object.
     pub fn write_bucket(&self) -> Result<()> {
-        let open = || Bucket::open(&self.url, Code::CheckpointFailed, &super::warn).map(|job| Log::of(&job, self.worker).data);
+        let Some((url, worker)) = &self.remote else { return Ok(()) };
+        let open = || Bucket::open(url, Code::CheckpointFailed, &super::warn).map(|job| Log::of(&job, *worker).data);
         self.bucket.get_or_init(open).as_ref().map_err(Clone::clone)?.probe()
     }
 }

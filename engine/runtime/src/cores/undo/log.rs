@@ -8,9 +8,10 @@
 //! The empty file `correcting.<run>.<writer>` exists until the target has those corrections.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek as _, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Schema};
@@ -19,6 +20,7 @@ use arrow::ipc::writer::StreamWriter;
 use tiderace_storage::sync_directory;
 
 use crate::checkpoint::{damaged, unusable};
+use crate::connect::FileMirror;
 use crate::error::{Diagnostic, Result};
 use crate::exchange::compact::compact;
 
@@ -33,6 +35,7 @@ pub(crate) struct UndoLog {
     pub(super) version: u64,
     /// Created with the version's first record.
     file: Option<File>,
+    mirror: Option<Arc<dyn FileMirror>>,
 }
 
 /// Where a record's payload is.
@@ -47,7 +50,11 @@ pub(super) struct Record {
 impl UndoLog {
     /// The log of a run that resumes from checkpoint `version`. Touches no file.
     pub(crate) fn new(folder: PathBuf, writer: String, run: u64, version: u64) -> Self {
-        Self { folder, writer, run, version, file: None }
+        Self { folder, writer, run, version, file: None, mirror: None }
+    }
+
+    pub(super) fn with_mirror(self, mirror: Option<Arc<dyn FileMirror>>) -> Self {
+        Self { mirror, ..self }
     }
 
     /// The records since the checkpoint, oldest first.
@@ -97,9 +104,14 @@ impl UndoLog {
     /// Returns when the record is durable.
     pub(super) fn append(&mut self, rows: &RecordBatch) -> Result<()> {
         let file = self.file.take().map_or_else(|| self.create(), Ok);
-        let append = |mut file| write(&mut file, rows).and_then(|()| file.sync_data()).map(|()| file);
-        self.file = Some(file.and_then(append).map_err(|error| self.failed(&error))?);
-        Ok(())
+        let append = |mut file: File| {
+            let start = file.stream_position()?;
+            write(&mut file, rows).and_then(|()| file.sync_data())?;
+            Ok((start..file.stream_position()?, file))
+        };
+        let (written, file) = file.and_then(append).map_err(|error| self.failed(&error))?;
+        self.file = Some(file);
+        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.persist_write(&self.path(self.run, self.version), written))
     }
 
     /// Checkpoint `version` was cut, so the one before it is complete.

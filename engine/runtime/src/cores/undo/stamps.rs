@@ -11,7 +11,7 @@ use tiderace_storage::sync_directory;
 
 use crate::checkpoint::Start;
 use crate::checkpoint::unusable;
-use crate::connect::{WriteHistory, WriteStamp};
+use crate::connect::{FileMirror, WriteHistory, WriteStamp};
 use crate::error::Result;
 
 const PREFIX: &str = "written.";
@@ -28,6 +28,7 @@ pub(crate) struct Stamps {
     folder: PathBuf,
     /// Opened with the first stamp.
     file: Mutex<Option<File>>,
+    mirror: Option<Arc<dyn FileMirror>>,
 }
 
 impl Stamps {
@@ -41,7 +42,7 @@ impl Stamps {
         others: Vec<(String, Option<i64>)>,
         unknown: Option<PathBuf>,
         start: Option<&Start>,
-    ) -> Result<Arc<Self>> {
+    ) -> Result<Self> {
         let is_rewound = start.is_some_and(|start| start.is_rewound);
         let checkpoint = found.map(|found| (found.time_us, found.version));
         let resumed = checkpoint.map(|(time_us, version)| format!("{time_us} {version}")).unwrap_or_default();
@@ -54,7 +55,11 @@ impl Stamps {
         let history = WriteHistory::new(job, worker, checkpoint, logged).beside(others, is_rewound).beside_unknown(unknown);
         let history =
             Arc::new(if start.is_some_and(|start| start.allows_stale_rows) { history.allowing_stale_rows() } else { history });
-        Ok(Arc::new(Self { history, job: job.to_owned(), resumed, folder: folders[0].clone(), file: Mutex::default() }))
+        Ok(Self { history, job: job.to_owned(), resumed, folder: folders[0].clone(), file: Mutex::default(), mirror: None })
+    }
+
+    pub(crate) fn with_mirror(self, mirror: Option<Arc<dyn FileMirror>>) -> Self {
+        Self { mirror, ..self }
     }
 
     pub(crate) fn history(&self) -> Arc<WriteHistory> {
@@ -72,14 +77,18 @@ impl Stamps {
         };
         let stored = file.take().map_or_else(|| self.create(stamp.worker), Ok).and_then(store);
         *file = Some(stored.map_err(|error| unusable(&self.folder, &error))?);
+        self.mirror.iter().try_for_each(|mirror| mirror.persist_write(&self.path(stamp.worker), 0..FILE_BYTES as u64))?;
         self.history.record(stamp);
         Ok(())
     }
 
+    fn path(&self, worker: usize) -> PathBuf {
+        self.folder.join(format!("{PREFIX}{worker}"))
+    }
+
     fn create(&self, worker: usize) -> io::Result<File> {
-        let path = self.folder.join(format!("{PREFIX}{worker}"));
         let mut options = File::options();
-        let file = options.write(true).create(true).truncate(false).open(&path)?;
+        let file = options.write(true).create(true).truncate(false).open(self.path(worker))?;
         sync_directory(&self.folder).map(|()| file)
     }
 }

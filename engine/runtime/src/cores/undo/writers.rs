@@ -13,7 +13,7 @@ use twox_hash::XxHash3_64;
 use super::log::{UndoLog, correcting_markers, log_files};
 use super::{Corrector, Stamps};
 use crate::checkpoint::unusable;
-use crate::connect::{ChangelogMode, CoreInit, Ring, SinkRef};
+use crate::connect::{ChangelogMode, CoreInit, FileMirror, Ring, SinkRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, NodeSpec, Role, SinkSpec};
 use crate::ids::CoreId;
@@ -75,6 +75,7 @@ pub(crate) struct UndoLogs {
     /// Its own folder, then those of volumes that the job no longer uses.
     pub folders: Vec<PathBuf>,
     pub stamps: Arc<Stamps>,
+    pub mirror: Option<Arc<dyn FileMirror>>,
     pub run: u64,
     /// The checkpoint that it resumes from.
     pub version: u64,
@@ -98,6 +99,7 @@ impl UndoLogs {
     /// The log of a sink node's writer.
     pub(crate) fn of_writer(&self, sink: usize, core: CoreId) -> UndoLog {
         UndoLog::new(self.folders[0].clone(), self.writers[sink].name(core), self.run, self.version)
+            .with_mirror(self.mirror.clone())
     }
 
     /// The first sink node that keeps a log, given which ones publish with checkpoints.

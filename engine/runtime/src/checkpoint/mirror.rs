@@ -1,0 +1,121 @@
+//! Keeps what a worker writes to its volume somewhere else too, so that another process can take over from it.
+
+use std::fmt;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tiderace_protocol::{Checkpoint, CorePart};
+use tiderace_storage::read_checkpoint;
+
+use super::core::tables_failed;
+use super::directory::{JOB_FILE, damaged, manifest_name, note_name};
+use crate::connect::FileMirror;
+use crate::error::Result;
+use crate::ids::CoreId;
+use crate::job::control::Control;
+
+/// A bucket, or the volumes of other workers, as one run uses them. After an error the run must end.
+pub(super) trait Mirror: FileMirror {
+    /// Fences earlier runs, and stores the volume as it is.
+    fn begin(&self, run: u64) -> Result<()>;
+
+    /// Stores this worker's tables and outbox pieces of the next checkpoint.
+    fn prepare(&self, cores: &[CorePart]) -> Result<()>;
+
+    /// Stores the manifest that was just written, and drops the files that are gone.
+    fn commit(&self, checkpoint: &Checkpoint) -> Result<()>;
+}
+
+/// What [`Standbys::copy`] is called for.
+#[doc(hidden)]
+#[derive(Clone, Copy)]
+pub enum CopyScope<'a> {
+    /// A run has loaded its state: all files, whatever the standbys are believed to have. The function tells whether the volume
+    /// is still whole, so that files which are gone may be removed there too.
+    Start(&'a dyn Fn() -> bool),
+    /// New files, among them tables and outbox pieces.
+    Data,
+    /// New files other than data, and removals as at a start.
+    Commit(&'a dyn Fn() -> bool),
+    /// New files other than data.
+    Metadata,
+}
+
+/// The workers that keep copies of one worker's volume. A call returns when each has the change on its disk, or no longer counts as
+/// a standby.
+#[doc(hidden)]
+pub trait Standbys: fmt::Debug + Send + Sync {
+    /// Copies what has changed on the volume.
+    fn copy(&self, scope: CopyScope<'_>, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
+
+    /// See [`FileMirror::persist_write`].
+    fn copy_write(&self, file: &Path, range: Range<u64>, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
+}
+
+/// One run's use of [`Standbys`].
+#[derive(Debug)]
+pub(super) struct Replication {
+    pub standbys: Arc<dyn Standbys>,
+    pub volume: PathBuf,
+    pub worker: usize,
+    pub control: Arc<Control>,
+}
+
+impl Replication {
+    fn copy(&self, scope: CopyScope<'_>) -> Result<()> {
+        self.standbys.copy(scope, &|| self.control.is_aborted())
+    }
+
+    fn check(&self, cores: &[CorePart]) -> Result<()> {
+        let missing = files_of_part(&self.volume, self.worker, cores)?.into_iter().find(|file| !self.volume.join(file).exists());
+        missing.map_or(Ok(()), |file| Err(damaged(&self.volume.join(file), "", "the file was removed while the job ran")))
+    }
+
+    fn has(&self, file: &str) -> bool {
+        self.volume.join(file).exists()
+    }
+}
+
+impl FileMirror for Replication {
+    fn persist(&self) -> Result<()> {
+        self.copy(CopyScope::Metadata)
+    }
+
+    fn persist_write(&self, file: &Path, range: Range<u64>) -> Result<()> {
+        self.standbys.copy_write(file, range, &|| self.control.is_aborted())
+    }
+}
+
+impl Mirror for Replication {
+    fn begin(&self, _run: u64) -> Result<()> {
+        self.copy(CopyScope::Start(&|| self.has(JOB_FILE)))
+    }
+
+    fn prepare(&self, cores: &[CorePart]) -> Result<()> {
+        // A file that is still there was there to be copied.
+        self.copy(CopyScope::Data).and_then(|()| self.check(cores))
+    }
+
+    fn commit(&self, checkpoint: &Checkpoint) -> Result<()> {
+        let manifest = manifest_name(checkpoint.version);
+        self.copy(CopyScope::Commit(&|| self.has(JOB_FILE) && self.check(&checkpoint.parts[self.worker].cores).is_ok()))?;
+        match self.has(manifest.as_str()) {
+            true => Ok(()),
+            false => Err(damaged(&self.volume, manifest.as_str(), "the file was removed while the job ran")),
+        }
+    }
+}
+
+/// The notes and tables of a worker's cores, relative to its volume.
+pub(super) fn files_of_part(volume: &Path, worker: usize, cores: &[CorePart]) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for (core, part) in (worker * cores.len()..).zip(cores) {
+        let folder = PathBuf::from(format!("core-{core}"));
+        let local = volume.join(&folder);
+        let (_, tables) = read_checkpoint(&local, part.version).map_err(|error| tables_failed(&local, &error))?;
+        files.extend(tables.files().iter().map(|(file, _)| folder.join(file.as_str())));
+        files.push(note_name(part.version, CoreId(core as u16)).as_str().into());
+    }
+    Ok(files)
+}

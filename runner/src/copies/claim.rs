@@ -1,0 +1,183 @@
+//! Takes a seat over: fences its earlier holders, and makes this worker's copy equal to a current one.
+
+use std::cell::Cell;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use tiderace_base::error::{Code, Diagnostic};
+
+use super::link::{Link, Outcome, Trouble};
+use super::message::{Batch, Operation, Record};
+use super::register::{self, Finding, Survey};
+use super::tree::{Digests, Layout, fingerprint};
+use super::upload::Upload;
+use crate::workers_text;
+
+/// How a claim treats this worker's own copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Own {
+    /// It is used if it is current.
+    Trusted,
+    /// A run could not read it, so any other current copy is better.
+    Suspect,
+    /// It is also used if no current copy is left, as the start doesn't need one.
+    LastResort,
+}
+
+/// A seat that this worker may run. It is in use until [`Copies::end_use`](super::Copies::end_use).
+pub(super) struct Claimed {
+    pub record: Record,
+    pub layout: Layout,
+    pub digests: Digests,
+}
+
+/// What a survey allows.
+enum Plan {
+    Wait(String),
+    /// The workers to fetch from, the best first, and those that stay current.
+    Use(Vec<usize>, BTreeSet<usize>),
+}
+
+pub(super) fn claim(link: &Link<'_>, own: Own) -> Outcome<Claimed> {
+    loop {
+        if let Some(claimed) = attempt(link, own)? {
+            return Ok(claimed);
+        }
+    }
+}
+
+/// `None`, after a pause, if it is to be tried again.
+pub(super) fn attempt(link: &Link<'_>, own: Own) -> Outcome<Option<Claimed>> {
+    let seat = link.seat;
+    let waits_for = match try_claim(link, own) {
+        Ok(Ok(claimed)) => return Ok(Some(claimed)),
+        Ok(Err(waits_for)) => waits_for,
+        Err(Trouble::Peer(reason)) => format!("a copy of the state of worker {seat} ({reason})"),
+        Err(Trouble::InUse | Trouble::Changed | Trouble::Superseded) => format!("another process to release worker {seat}"),
+        Err(trouble) => return Err(trouble),
+    };
+    link.wait_for(waits_for).map(|()| None)
+}
+
+fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
+    // A promise ends the run of the present holder, so it is asked for only if the claim can succeed.
+    let survey = Survey::take(link, Operation::Read)?;
+    if let Plan::Wait(what) = plan(link, &survey, own)? {
+        return Ok(Err(what));
+    }
+    let link = &Link { generation: survey.next_generation(link.ordinal()), ..*link };
+    let survey = Survey::take(link, Operation::Promise)?;
+    let (sources, mut current) = match plan(link, &survey, own)? {
+        Plan::Wait(what) => return Ok(Err(what)),
+        Plan::Use(sources, current) => (sources, current),
+    };
+    let mut fetched = Ok(());
+    for source in sources {
+        fetched = if source == link.ordinal() { Ok(()) } else { fetch(link, source, own) };
+        if !matches!(fetched, Err(Trouble::Peer(_) | Trouble::InUse | Trouble::Changed)) {
+            break;
+        }
+    }
+    fetched?;
+    let (settings, holder) = (&link.copies.settings, link.ordinal());
+    // The others stay current until this holder has loaded the state and goes on without them. A job without copies never tells them.
+    current.retain(|_| settings.wanted > 1);
+    current.insert(holder);
+    let record = Record {
+        generation: link.generation,
+        revision: 0,
+        start: settings.start.clone(),
+        workers: settings.workers,
+        holder,
+        current,
+    };
+    let (layout, digests) =
+        link.copies.begin_use(link.seat, link.generation).map_err(Trouble::Failed)?.ok_or(Trouble::Superseded)?;
+    register::write(link, &record, survey.needs_all()).inspect_err(|_| link.copies.end_use(link.seat))?;
+    Ok(Ok(Claimed { record, layout, digests }))
+}
+
+fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
+    let (seat, ordinal) = (link.seat, link.ordinal());
+    let as_it_is = || Ok(Plan::Use(vec![ordinal], BTreeSet::new()));
+    let lost = |why: &str| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(lost(seat, why))) };
+    let record = match survey.finding() {
+        _ if survey.answers.get(&ordinal).is_some_and(|standing| standing.is_in_use) => return Err(Trouble::InUse),
+        Finding::Unknown => return Ok(Plan::Wait(asking(seat, survey))),
+        Finding::New => return as_it_is(),
+        Finding::Forgotten => return lost("most volumes are empty, so it is unknown which copy is current"),
+        Finding::Known(record) => record,
+    };
+    let is_whole = |worker: &usize| survey.answers.get(worker).is_some_and(|standing| standing.position.is_some());
+    let current = BTreeSet::from_iter(record.current.iter().copied().filter(|worker| is_whole(worker) || survey.lacks(*worker)));
+    let mut sources =
+        Vec::from_iter(current.iter().copied().filter(|worker| is_whole(worker) && !survey.answers[worker].is_in_use));
+    // The furthest, as any other may be a volume that was restored from a backup.
+    let is_suspect = |worker: usize| worker == ordinal && own == Own::Suspect;
+    sources.sort_by_key(|worker| (is_suspect(*worker), Reverse(survey.answers[worker].position), *worker != ordinal));
+    match (sources.is_empty(), current.is_empty()) {
+        (false, _) => Ok(Plan::Use(sources, current)),
+        (true, false) => {
+            Ok(Plan::Wait(format!("the state of worker {seat}, which is only on {}", workers_text(&Vec::from_iter(current)))))
+        }
+        (true, true) => {
+            let workers = workers_text(&Vec::from_iter(record.current.iter().copied()));
+            lost(&format!("it was on {workers}, and is missing or damaged there"))
+        }
+    }
+}
+
+/// What a survey without a finding waits for.
+pub(super) fn asking(seat: usize, survey: &Survey) -> String {
+    format!("{} to tell who has the state of worker {seat}", workers_text(&survey.silent()))
+}
+
+fn lost(seat: usize, why: &str) -> Diagnostic {
+    Diagnostic::new(Code::StateLost, format!("no current copy of the state of worker {seat} is left: {why}"))
+        .hint("nothing was changed; attach the original volumes again, or restore the job from a snapshot")
+}
+
+fn fetch(link: &Link<'_>, source: usize, own: Own) -> Outcome<()> {
+    if own == Own::Suspect {
+        link.copies.forget_digests(link.seat);
+    }
+    copy_from(link, source, false)
+}
+
+/// Makes this worker's copy equal to that of `source`, or only adds its metadata. The copy then doesn't count as whole.
+pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) -> Outcome<()> {
+    let (mut theirs, ordinal) = (link.list(source, is_metadata_only)?, link.ordinal());
+    if theirs.position.is_none() && !is_metadata_only {
+        return Err(Trouble::Peer(format!("that of worker {source} is damaged")));
+    }
+    theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
+    let ours = link.list(ordinal, is_metadata_only)?;
+    let mut batch = Batch { base: link.copies.standing(link.seat).position, clears_staged: true, ..Batch::default() };
+    if !is_metadata_only {
+        batch.position = Some((link.generation, 0));
+        batch.removals = ours.files.keys().filter(|path| !theirs.files.contains_key(*path)).cloned().collect();
+        batch.fingerprint = Some(fingerprint(theirs.files.iter().map(|(path, digest)| (path, digest.bytes))));
+    }
+    theirs.files.retain(|path, digest| ours.files.get(path) != Some(digest));
+    let (total_bytes, done_bytes) = (theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add), Cell::new(0));
+    let mut upload = Upload::new(*link, ordinal);
+    for (path, expected) in theirs.files {
+        let (file, digest) = upload.add(expected.bytes, |offset, _| {
+            let (seat, tenths, total) = (link.seat, done_bytes.get() / total_bytes.div_ceil(10), total_bytes.div_ceil(1 << 20));
+            link.copies.set_wait(
+                seat,
+                Some(format!("the state of worker {seat} from worker {source}: {} % of {total} MiB", 10 * tenths)),
+            );
+            let (_, content) = link.call(source, Operation::Fetch { path: path.clone(), offset }, &[])?;
+            done_bytes.set(done_bytes.get() + content.len() as u64);
+            Ok(content)
+        })?;
+        if digest != expected {
+            return Err(Trouble::Peer(format!("{path} on worker {source} has changed or is damaged")));
+        }
+        batch.puts.insert(path, (file, digest));
+    }
+    upload.commit(batch)?;
+    tracing::info!(bytes = total_bytes, "fetched what was missing of the state of worker {} from worker {source}", link.seat);
+    Ok(())
+}

@@ -1,0 +1,455 @@
+//! The side of the process that runs a seat: it keeps each standby's copy equal to its own files.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::ops::{Deref, DerefMut, Range};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::sync::lock;
+use tiderace_runtime::runtime::{CopyScope, Standbys};
+
+use super::claim::{self, Claimed, Own};
+use super::link::{Link, Outcome, POLL_INTERVAL, Transport, Trouble};
+use super::message::{Batch, CONTENT_BYTES_MAX, Operation, Position, Record};
+use super::repair::{self, Repairs};
+use super::store::unusable;
+use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint};
+use super::upload::Upload;
+use super::{Copies, register};
+
+/// How often an update starts over, because a file has vanished or the standby has yet to end its own run of the seat.
+const ATTEMPTS_MAX: u32 = 50;
+/// An update that fails sooner is repeated once, as the standby may just have restarted.
+const QUICK_FAILURE: Duration = Duration::from_secs(1);
+
+/// This process's right to run a seat on its files. Drop it only when no thread can write to them any more.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    holder: Arc<Holder>,
+    repairer: Thread,
+}
+
+#[derive(Debug)]
+pub(super) struct Holder {
+    pub copies: Arc<Copies>,
+    transport: Arc<dyn Transport>,
+    pub seat: usize,
+    generation: u64,
+    layout: Layout,
+    digests: Mutex<Digests>,
+    /// `None` while a thread has it. Not a plain mutex, as a wait for it must end with the run.
+    state: Mutex<Option<State>>,
+    returned: Condvar,
+    pub repairs: Mutex<Repairs>,
+    /// A run has loaded the state, so it is worth copying.
+    pub has_begun: AtomicBool,
+    pub is_over: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub record: Record,
+    /// A majority has the record, and it names these standbys.
+    pub is_recorded: bool,
+    /// Each with what it has, if that is known.
+    pub standbys: BTreeMap<usize, Option<View>>,
+    batches: u64,
+}
+
+/// What a standby has.
+#[derive(Clone, Debug)]
+pub(super) struct View {
+    pub position: Option<Position>,
+    /// With its inode here, if it is a log that has had every write since.
+    files: BTreeMap<String, (Digest, Option<u64>)>,
+}
+
+/// Files that are staged on a standby: by path, what each was here, and its number there.
+pub(super) type Staged = BTreeMap<String, (Found, u64, Digest)>;
+
+/// One thread's access to the [`State`].
+pub(super) struct Turn<'a>(&'a Holder, Option<State>);
+
+impl Claim {
+    /// Waits until this process has the seat's state, and no other may change it.
+    pub fn take(
+        copies: &Arc<Copies>,
+        transport: Arc<dyn Transport>,
+        seat: usize,
+        is_suspect: bool,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Self> {
+        let link = Link { copies, transport: &*transport, seat, generation: 0, is_cancelled };
+        let claimed = claim::claim(&link, if is_suspect { Own::Suspect } else { Own::Trusted });
+        copies.set_wait(seat, None);
+        let Claimed { record, layout, digests } = claimed.map_err(|trouble| trouble.diagnostic(seat))?;
+        let standbys = record.current.iter().filter(|worker| **worker != record.holder).map(|worker| (*worker, None)).collect();
+        let holder = Arc::new(Holder {
+            copies: copies.clone(),
+            transport,
+            seat,
+            generation: record.generation,
+            layout,
+            digests: Mutex::new(digests),
+            state: Mutex::new(Some(State { record, is_recorded: true, standbys, batches: 0 })),
+            returned: Condvar::new(),
+            repairs: Mutex::default(),
+            has_begun: false.into(),
+            is_over: false.into(),
+        });
+        let repaired = holder.clone();
+        let repairer = thread::Builder::new().name(format!("copies-{seat}")).spawn(move || repair::run(&repaired));
+        let repairer = repairer.inspect_err(|_| copies.end_use(seat));
+        let repairer =
+            repairer.map_err(|error| Diagnostic::internal(format!("cannot start a thread to repair copies: {error}")))?;
+        Ok(Self { holder, repairer: repairer.thread().clone() })
+    }
+
+    pub fn standbys(&self) -> Arc<dyn Standbys> {
+        self.holder.clone()
+    }
+
+    /// Whether another process is known to have claimed the seat since.
+    pub fn is_superseded(&self) -> bool {
+        self.holder.is_over.load(Ordering::Acquire)
+            || self.holder.copies.standing(self.holder.seat).promised > self.holder.generation
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.holder.is_over.store(true, Ordering::Release);
+        self.holder.copies.end_use(self.holder.seat);
+        self.holder.copies.set_wait(self.holder.seat, None);
+        self.repairer.unpark();
+    }
+}
+
+impl Holder {
+    /// Runs `work`, which ends with the claim at the latest.
+    pub fn with_link<T>(&self, is_cancelled: &dyn Fn() -> bool, work: impl FnOnce(&Link<'_>) -> Outcome<T>) -> Outcome<T> {
+        let is_cancelled = &|| self.is_over.load(Ordering::Acquire) || is_cancelled();
+        let link = Link {
+            copies: &self.copies,
+            transport: &*self.transport,
+            seat: self.seat,
+            generation: self.generation,
+            is_cancelled,
+        };
+        let outcome = link.check().and_then(|()| work(&link));
+        if matches!(outcome, Err(Trouble::Superseded)) {
+            self.is_over.store(true, Ordering::Release);
+        }
+        outcome
+    }
+
+    pub fn turn(&self, link: &Link<'_>) -> Outcome<Turn<'_>> {
+        loop {
+            let waited = self.returned.wait_timeout_while(lock(&self.state), POLL_INTERVAL, |state| state.is_none());
+            if let Some(state) = waited.unwrap_or_else(PoisonError::into_inner).0.take() {
+                return Ok(Turn(self, Some(state)));
+            }
+            link.check()?;
+        }
+    }
+
+    pub fn scan(&self) -> Outcome<BTreeMap<String, Found>> {
+        self.layout.scan().map_err(|error| self.cannot_read(error))
+    }
+
+    /// Asks a worker what it has. With `compares_logs` no log may change until the view is used, so the caller needs the turn.
+    pub fn view_of(&self, link: &Link<'_>, worker: usize, compares_logs: bool) -> Outcome<View> {
+        let (listing, found) = (link.list(worker, false)?, self.scan()?);
+        let compare = |(path, digest): (String, Digest)| {
+            let log = found.get(&path).filter(|file| compares_logs && Kind::of(&path) == Kind::Log && file.bytes == digest.bytes);
+            let inode = log.filter(|file| self.digest(&path, file).is_ok_and(|own| own == digest)).map(|file| file.inode);
+            (path, (digest, inode))
+        };
+        Ok(View { position: listing.position, files: listing.files.into_iter().map(compare).collect() })
+    }
+
+    /// Stages the data files that a worker lacks, and returns their size. `pace` is told the size of each part.
+    pub fn stage_data(
+        &self,
+        link: &Link<'_>,
+        (worker, view): (usize, &View),
+        staged: &mut Staged,
+        pace: &dyn Fn(usize),
+    ) -> Outcome<u64> {
+        let (mut upload, mut bytes) = (Upload::new(*link, worker), 0);
+        let mut added = Staged::new();
+        for (path, file) in self.scan()?.into_iter().filter(|(path, _)| Kind::of(path) == Kind::Data) {
+            let is_staged = staged.get(&path).is_some_and(|(known, ..)| *known == file);
+            match self
+                .has(view, &path, &file)
+                .and_then(|has| (!has && !is_staged).then(|| self.send(&mut upload, &path, pace)).transpose())
+            {
+                Ok(Some(sent)) => {
+                    bytes += sent.2.bytes;
+                    added.insert(path, sent);
+                }
+                Ok(None) | Err(Trouble::Changed) => {}
+                Err(trouble) => return Err(trouble),
+            }
+        }
+        upload.flush()?;
+        staged.extend(added);
+        Ok(bytes)
+    }
+
+    /// Brings a worker's copy up to date in one batch. Without `may_remove` it keeps the files that are gone here.
+    pub fn update(
+        &self,
+        link: &Link<'_>,
+        state: &mut State,
+        (worker, view): (usize, &mut View),
+        staged: Option<&Staged>,
+        may_remove: Option<&dyn Fn() -> bool>,
+    ) -> Outcome<()> {
+        // What has replaced a file is there once that file is gone, so the second scan finds it.
+        let before = may_remove.map(|_| self.scan()).transpose()?;
+        let (found, mut upload, mut files) = (self.scan()?, Upload::new(*link, worker), view.files.clone());
+        let mut batch = Batch { base: view.position, clears_staged: staged.is_some(), ..Batch::default() };
+        for (path, file) in found.iter().filter(|(path, _)| staged.is_some() || Kind::of(path) != Kind::Data) {
+            if !self.has(view, path, file)? {
+                let earlier = staged.and_then(|staged| staged.get(path)).filter(|(known, ..)| known == file).cloned();
+                let (sent, number, digest) = earlier.map_or_else(|| self.send(&mut upload, path, &|_| {}), Ok)?;
+                batch.puts.insert(path.clone(), (number, digest));
+                files.insert(path.clone(), (digest, Some(sent.inode)));
+            }
+        }
+        if let Some(before) = before.filter(|_| may_remove.is_some_and(|may_remove| may_remove())) {
+            batch.removals =
+                files.keys().filter(|path| !before.contains_key(*path) && !found.contains_key(*path)).cloned().collect();
+            batch.removals.iter().for_each(|path| _ = files.remove(path));
+            lock(&self.digests).0.retain(|path, _| found.contains_key(path));
+        }
+        // A position of this generation keeps the late writes of earlier holders out.
+        if batch.puts.is_empty() && batch.removals.is_empty() && view.position.is_some_and(|(of, _)| of == self.generation) {
+            return Ok(());
+        }
+        state.batches += 1;
+        let position = Some((self.generation, state.batches));
+        (batch.position, batch.fingerprint) =
+            (position, Some(fingerprint(files.iter().map(|(path, (digest, _))| (path, digest.bytes)))));
+        upload.commit(batch)?;
+        *view = View { position, files };
+        Ok(())
+    }
+
+    /// Has a majority store who the standbys are now, unless it has.
+    pub fn record(&self, link: &Link<'_>, state: &mut State) -> Outcome<()> {
+        if !state.is_recorded {
+            state.record.revision += 1;
+            state.record.current = state.standbys.keys().copied().chain([state.record.holder]).collect();
+            register::write(link, &state.record, false)?;
+            state.is_recorded = true;
+        }
+        Ok(())
+    }
+
+    /// Calls `step` with each standby and its view, and whether that was just listed. Goes on without those that fail.
+    fn for_each_standby(
+        &self,
+        link: &Link<'_>,
+        state: &mut State,
+        mut step: impl FnMut(&mut State, (usize, &mut View), bool) -> Outcome<()>,
+    ) -> Outcome<()> {
+        for worker in Vec::from_iter(state.standbys.keys().copied()) {
+            let (began, mut may_repeat) = (Instant::now(), true);
+            // A step that is cancelled or fails may have been applied, so the view is put back only after a success.
+            let mut known = state.standbys.insert(worker, None).flatten();
+            let mut is_listed = false;
+            for attempt in 1..=ATTEMPTS_MAX {
+                is_listed |= known.is_none();
+                let stepped = known.take().map_or_else(|| self.view_of(link, worker, true), Ok).and_then(|view| {
+                    let view = known.insert(view);
+                    view.position.ok_or_else(|| Trouble::Peer("its copy is missing or damaged".to_owned()))?;
+                    step(state, (worker, view), is_listed)
+                });
+                match stepped {
+                    Ok(()) => _ = state.standbys.insert(worker, known),
+                    Err(Trouble::Changed) if attempt < ATTEMPTS_MAX => continue,
+                    Err(Trouble::InUse) if attempt < ATTEMPTS_MAX => {
+                        thread::sleep(POLL_INTERVAL);
+                        continue;
+                    }
+                    Err(Trouble::Peer(_)) if attempt < ATTEMPTS_MAX && began.elapsed() < QUICK_FAILURE && may_repeat => {
+                        (known, may_repeat) = (None, false);
+                        continue;
+                    }
+                    Err(Trouble::Peer(reason)) => state.remove(worker, self.seat, &reason),
+                    Err(Trouble::InUse) => state.remove(worker, self.seat, "it still runs that worker itself"),
+                    Err(trouble) => return Err(trouble),
+                }
+                break;
+            }
+        }
+        self.record(link, state)
+    }
+
+    fn copy_scope(&self, link: &Link<'_>, scope: CopyScope<'_>) -> Outcome<()> {
+        let (has_data, may_remove) = match scope {
+            CopyScope::Start(may_remove) => (true, Some(may_remove)),
+            CopyScope::Data => (true, None),
+            CopyScope::Commit(may_remove) => (false, Some(may_remove)),
+            CopyScope::Metadata => (false, None),
+        };
+        // Tables take long, so they are staged while writes to logs go on.
+        let (mut staged, mut failed) = (BTreeMap::<usize, Staged>::new(), Vec::new());
+        if matches!(scope, CopyScope::Data) {
+            let views = self.turn(link)?.standbys.clone();
+            for (worker, view) in views.iter().filter_map(|(worker, view)| Some((*worker, view.as_ref()?))) {
+                let began = Instant::now();
+                match self.stage_data(link, (worker, view), staged.entry(worker).or_default(), &|_| {}) {
+                    Err(Trouble::Peer(reason)) if began.elapsed() >= QUICK_FAILURE => failed.push((worker, reason)),
+                    Ok(_) | Err(Trouble::Peer(_) | Trouble::InUse) => {}
+                    Err(trouble) => return Err(trouble),
+                }
+            }
+        }
+        let mut state = self.turn(link)?;
+        failed.iter().for_each(|(worker, reason)| state.remove(*worker, self.seat, reason));
+        if matches!(scope, CopyScope::Start(_)) {
+            state.standbys.values_mut().for_each(|view| *view = None);
+        }
+        self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
+            let none = Staged::new();
+            let staged = if is_listed { Some(&none) } else { has_data.then(|| staged.get(&worker).unwrap_or(&none)) };
+            self.update(link, state, (worker, view), staged, may_remove)
+        })?;
+        let position = (self.generation, state.batches);
+        drop(state);
+        match scope {
+            CopyScope::Start(_) => {
+                self.has_begun.store(true, Ordering::Release);
+                repair::at_start(self, link)
+            }
+            CopyScope::Commit(_) => {
+                let digests = lock(&self.digests).clone();
+                self.copies.note_progress(self.seat, position, digests).map_err(Trouble::Failed)
+            }
+            CopyScope::Data | CopyScope::Metadata => Ok(()),
+        }
+    }
+
+    fn copy_range(&self, link: &Link<'_>, path: &str, range: &Range<u64>) -> Outcome<()> {
+        let mut state = self.turn(link)?;
+        self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
+            let (file, found) = self.open(path)?;
+            if is_listed || !self.has(view, path, &found)? {
+                return self.update(link, state, (worker, view), is_listed.then(Staged::new).as_ref(), None);
+            }
+            for offset in (range.start..range.end.max(range.start + 1)).step_by(CONTENT_BYTES_MAX) {
+                let content = self.read(&file, offset, CONTENT_BYTES_MAX.min((range.end - offset) as usize))?;
+                let write = Operation::WriteLog { base: view.position, path: path.to_owned(), offset, bytes: found.bytes };
+                link.call(worker, write, &content)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn has(&self, view: &View, path: &str, file: &Found) -> Outcome<bool> {
+        Ok(match view.files.get(path) {
+            None => false,
+            Some((_, inode)) if Kind::of(path) == Kind::Log => *inode == Some(file.inode),
+            Some((digest, _)) => digest.bytes == file.bytes && *digest == self.digest(path, file)?,
+        })
+    }
+
+    fn digest(&self, path: &str, file: &Found) -> Outcome<Digest> {
+        if let Some(known) = lock(&self.digests).get(path, file) {
+            return Ok(known);
+        }
+        let digest = Digest::of_file(&self.layout.root.join(path), &|_| Ok(())).map_err(|error| self.cannot_read(error))?;
+        lock(&self.digests).insert(path, file, digest);
+        Ok(digest)
+    }
+
+    fn send(&self, upload: &mut Upload<'_>, path: &str, pace: &dyn Fn(usize)) -> Outcome<(Found, u64, Digest)> {
+        let (file, found) = self.open(path)?;
+        let (number, digest) = upload.add(found.bytes, |offset, bytes| {
+            pace(bytes);
+            self.read(&file, offset, bytes)
+        })?;
+        let is_unchanged = file.metadata().is_ok_and(|now| Found::of(&now) == found);
+        let mut digests = lock(&self.digests);
+        if is_unchanged && digests.get(path, &found).is_some_and(|known| known != digest) {
+            return Err(Trouble::Peer(format!("{path} is damaged on worker {}", self.copies.settings.ordinal)));
+        }
+        digests.insert(path, &found, digest);
+        Ok((found, number, digest))
+    }
+
+    fn open(&self, path: &str) -> Outcome<(File, Found)> {
+        let opened =
+            File::open(self.layout.root.join(path)).and_then(|file| file.metadata().map(|found| (file, Found::of(&found))));
+        opened.map_err(|error| self.cannot_read(error))
+    }
+
+    fn read(&self, file: &File, offset: u64, bytes: usize) -> Outcome<Vec<u8>> {
+        let mut content = vec![0; bytes];
+        file.read_exact_at(&mut content, offset).map(|()| content).map_err(|error| self.cannot_read(error))
+    }
+
+    fn cannot_read(&self, error: io::Error) -> Trouble {
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Trouble::Changed,
+            _ => Trouble::Failed(unusable(&self.layout.root, &error)),
+        }
+    }
+}
+
+impl Standbys for Holder {
+    fn copy(&self, scope: CopyScope<'_>, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        self.with_link(is_cancelled, |link| self.copy_scope(link, scope)).map_err(|trouble| trouble.diagnostic(self.seat))
+    }
+
+    fn copy_write(&self, file: &Path, range: Range<u64>, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        match self.layout.relative(file).filter(|path| Kind::of(path) == Kind::Log) {
+            Some(path) => self
+                .with_link(is_cancelled, |link| self.copy_range(link, &path, &range))
+                .map_err(|trouble| trouble.diagnostic(self.seat)),
+            None if !self.layout.has_logs() && !file.starts_with(&self.layout.root) => Ok(()),
+            None => Err(Diagnostic::internal(format!("{} is not among the logs that are copied", file.display()))),
+        }
+    }
+}
+
+impl State {
+    /// Goes on without a standby. That counts once it is [recorded](Holder::record).
+    pub fn remove(&mut self, worker: usize, seat: usize, reason: &str) {
+        if self.standbys.remove(&worker).is_some() {
+            tracing::warn!("worker {worker} no longer has a current copy of the state of worker {seat}: {reason}");
+            self.is_recorded = false;
+        }
+    }
+}
+
+impl Deref for Turn<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        self.1.as_ref().expect("it is taken only on drop")
+    }
+}
+
+impl DerefMut for Turn<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        self.1.as_mut().expect("it is taken only on drop")
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *lock(&self.0.state) = self.1.take();
+        self.0.returned.notify_one();
+    }
+}

@@ -1,0 +1,187 @@
+//! Requests about one seat, to one worker or to all. Every wait can be cancelled.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic};
+
+use super::Copies;
+use super::message::{self, Listing, Operation, Reply, Request};
+
+/// How often a wait checks whether it is still needed.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a round waits for the remaining workers once it has enough answers.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Reaches the [`Copies`] of other workers.
+pub trait Transport: fmt::Debug + Send + Sync {
+    /// Returns at once. The answer or an error must follow within a limited time.
+    fn send(&self, worker: usize, message: Vec<u8>) -> Receiver<Result<Vec<u8>, String>>;
+
+    /// The number of workers that it reaches, including this one.
+    fn workers(&self) -> usize;
+
+    /// Whether a worker is known not to answer.
+    fn is_silent(&self, _worker: usize) -> bool {
+        false
+    }
+
+    /// Whether the workers are running, so that waiting for them may help.
+    fn is_live(&self) -> bool {
+        true
+    }
+}
+
+/// Why a step has failed.
+#[derive(Debug)]
+pub(super) enum Trouble {
+    /// Another worker has failed, for this reason.
+    Peer(String),
+    /// The other worker still runs the seat.
+    InUse,
+    /// A file has changed while it was read.
+    Changed,
+    /// Another process has claimed the seat.
+    Superseded,
+    Cancelled,
+    Failed(Diagnostic),
+}
+
+pub(super) type Outcome<T> = Result<T, Trouble>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Link<'a> {
+    pub copies: &'a Copies,
+    pub transport: &'a dyn Transport,
+    pub seat: usize,
+    pub generation: u64,
+    pub is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl Trouble {
+    pub fn diagnostic(self, seat: usize) -> Diagnostic {
+        let reason = match self {
+            Self::Failed(error) => return error,
+            Self::Peer(reason) => reason,
+            Self::InUse | Self::Superseded => "another process has taken over".to_owned(),
+            Self::Changed => "its files keep changing".to_owned(),
+            Self::Cancelled => "it was stopped".to_owned(),
+        };
+        Diagnostic::new(Code::RunInterrupted, format!("cannot copy the state of worker {seat}: {reason}"))
+            .hint("the job resumes from its last checkpoint")
+    }
+}
+
+impl Link<'_> {
+    pub fn ordinal(&self) -> usize {
+        self.copies.settings.ordinal
+    }
+
+    pub fn check(&self) -> Outcome<()> {
+        match self.copies.failure() {
+            Some(failure) => Err(Trouble::Failed(failure)),
+            None if (self.is_cancelled)() => Err(Trouble::Cancelled),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits a moment before another attempt. `what` completes "waiting for".
+    pub fn wait_for(&self, what: String) -> Outcome<()> {
+        if !self.transport.is_live() {
+            return Err(Trouble::Peer(format!("it needs {what}")));
+        }
+        self.copies.set_wait(self.seat, Some(what));
+        std::thread::sleep(RETRY_PAUSE);
+        self.check()
+    }
+
+    fn request(&self, operation: Operation) -> Request {
+        Request { start: self.copies.settings.start.clone(), seat: self.seat, generation: self.generation, operation }
+    }
+
+    /// Fails unless the worker has done it.
+    pub fn call(&self, worker: usize, operation: Operation, content: &[u8]) -> Outcome<(Reply, Vec<u8>)> {
+        let request = self.request(operation);
+        self.check()?;
+        let answer =
+            if worker == self.ordinal() { self.copies.handle(&request, content) } else { self.send(worker, &request, content)? };
+        match answer.0 {
+            Reply::Superseded => Err(Trouble::Superseded),
+            Reply::InUse => Err(Trouble::InUse),
+            Reply::Failed(reason) if worker == self.ordinal() => {
+                Err(self.copies.failure().map_or(Trouble::Peer(reason), Trouble::Failed))
+            }
+            Reply::Failed(reason) => Err(Trouble::Peer(reason)),
+            _ => Ok(answer),
+        }
+    }
+
+    fn send(&self, worker: usize, request: &Request, content: &[u8]) -> Outcome<(Reply, Vec<u8>)> {
+        let silent = || Trouble::Peer("it does not answer".to_owned());
+        let is_silent = || worker >= self.transport.workers() || self.transport.is_silent(worker);
+        let pending =
+            (!is_silent()).then(|| self.transport.send(worker, message::encode(request, content))).ok_or_else(silent)?;
+        loop {
+            if let Some(answer) = receive(&pending, POLL_INTERVAL) {
+                return answer.map_err(Trouble::Peer);
+            }
+            self.check()?;
+            if is_silent() {
+                return Err(silent());
+            }
+        }
+    }
+
+    pub fn list(&self, worker: usize, is_metadata_only: bool) -> Outcome<Listing> {
+        match self.call(worker, Operation::List { is_metadata_only }, &[])?.0 {
+            Reply::Listing(listing) => Ok(listing),
+            _ => Err(Trouble::Peer("unexpected answer".to_owned())),
+        }
+    }
+
+    /// Asks these workers, this one first, and returns the answers that have arrived when `is_enough` holds or no more can come.
+    pub fn round(
+        &self,
+        workers: impl Iterator<Item = usize>,
+        operation: Operation,
+        is_enough: impl Fn(&BTreeMap<usize, Reply>) -> bool,
+    ) -> Outcome<BTreeMap<usize, Reply>> {
+        let (request, (own, others)) =
+            (self.request(operation), workers.partition::<Vec<_>, _>(|worker| *worker == self.ordinal()));
+        let mut replies = BTreeMap::from_iter(own.into_iter().map(|own| (own, self.copies.handle(&request, &[]).0)));
+        let message = message::encode(&request, &[]);
+        let mut pending = Vec::from_iter(others.into_iter().map(|worker| (worker, self.transport.send(worker, message.clone()))));
+        let mut enough_since = None;
+        loop {
+            self.check()?;
+            if replies.values().any(|reply| matches!(reply, Reply::Superseded)) {
+                return Err(Trouble::Superseded);
+            }
+            let awaited = pending.iter().map(|(worker, _)| *worker).find(|worker| !self.transport.is_silent(*worker));
+            let has_waited = |since: Instant| awaited.is_none() || since.elapsed() >= STRAGGLER_TIMEOUT;
+            if pending.is_empty() || is_enough(&replies) && has_waited(*enough_since.get_or_insert_with(Instant::now)) {
+                return Ok(replies);
+            }
+            let awaited = awaited.unwrap_or(pending[0].0);
+            pending.retain(|(worker, answer)| {
+                let Some(answer) = receive(answer, if *worker == awaited { POLL_INTERVAL } else { Duration::ZERO }) else {
+                    return true;
+                };
+                replies.extend(answer.ok().map(|(reply, _)| (*worker, reply)));
+                false
+            });
+        }
+    }
+}
+
+/// `None` if the answer is still on its way.
+fn receive(pending: &Receiver<Result<Vec<u8>, String>>, timeout: Duration) -> Option<Result<(Reply, Vec<u8>), String>> {
+    match pending.recv_timeout(timeout) {
+        Ok(answer) => Some(answer.and_then(|bytes| message::decode(&bytes).map(|(reply, content)| (reply, content.to_vec())))),
+        Err(RecvTimeoutError::Disconnected) => Some(Err("the connection was closed".to_owned())),
+        Err(RecvTimeoutError::Timeout) => None,
+    }
+}

@@ -1,0 +1,31 @@
+//! Copies of each worker's volume on other workers, for failover without a bucket. See `docs/design/copies.md`.
+//!
+//! ```text
+//! run ─▶ Holder ── new files, writes to logs ──▶ standbys ─┐
+//!          ├─ repair: adds and replaces standbys           ├─▶ Copies: a Replica and a Record for each seat
+//!          └─ who has a current copy ──▶ a majority ───────┘
+//! claim: a majority's promise ─▶ fetch what is missing from a current copy ─▶ Holder
+//! ```
+//! A *seat* is one worker's share of the job. Its *holder* is the process that runs it, and its *home* the worker of that ordinal.
+
+mod claim;
+mod holder;
+mod link;
+mod message;
+mod recovery;
+mod register;
+mod repair;
+mod replica;
+mod store;
+mod tree;
+mod upload;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::holder::Claim;
+pub use self::link::Transport;
+pub use self::message::Place;
+pub use self::recovery::recover_all;
+pub use self::store::{Copies, Settings};
+pub use self::tree::Layout;

@@ -1,0 +1,164 @@
+//! Chooses a seat's standbys, and gives new ones their copy while the job runs.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::holder::{Holder, Staged};
+use super::link::{Link, Outcome, Trouble};
+use super::message::{Operation, Place};
+use super::register::Survey;
+
+/// How often the holder asks the other workers what they have: while all is as it should be, and otherwise.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
+/// How fast a new standby gets the files that are there already.
+const REPAIR_BYTES_PER_SECOND: f64 = (100 << 20) as f64;
+/// A start waits for the copies of a state up to this size. A repair holds checkpoints and logs up for about as much.
+const QUICK_BYTES_MAX: u64 = 16 << 20;
+/// How often a repair tries to catch up with new checkpoints before it holds them up.
+const PASSES_MAX: usize = 8;
+/// How long a worker is not chosen after it has failed to take a copy.
+const AVOID_TIME: Duration = Duration::from_secs(10);
+
+/// When each worker has last failed to take a copy.
+#[derive(Debug, Default)]
+pub(super) struct Repairs(BTreeMap<usize, Instant>);
+
+/// The body of a holder's thread; returns when its claim is over.
+pub(super) fn run(holder: &Holder) {
+    let mut pause = REPAIR_INTERVAL;
+    while !holder.is_over.load(Ordering::Acquire) {
+        thread::park_timeout(pause);
+        let checked = holder.has_begun.load(Ordering::Acquire).then(|| holder.with_link(&|| false, |link| check(holder, link)));
+        pause = if matches!(checked, Some(Ok(true))) { CHECK_INTERVAL } else { REPAIR_INTERVAL };
+    }
+}
+
+/// A new job has its copies before its first row.
+pub(super) fn at_start(holder: &Holder, link: &Link<'_>) -> Outcome<()> {
+    let is_short = holder.turn(link)?.standbys.len() + 1 < holder.copies.wanted();
+    if is_short && holder.scan()?.values().map(|file| file.bytes).sum::<u64>() <= QUICK_BYTES_MAX {
+        check(holder, link)?;
+    }
+    Ok(())
+}
+
+/// Makes the chosen workers the standbys. Returns whether nothing is left to do or to wait for.
+pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
+    let Ok(mut repairs) = holder.repairs.try_lock() else { return Ok(false) };
+    let (seat, own, count) = (holder.seat, link.ordinal(), holder.copies.wanted() - 1);
+    let survey = Survey::take(link, Operation::Read)?;
+    if survey.answers.values().any(|standing| standing.record.as_ref().is_some_and(|record| record.generation > link.generation))
+    {
+        return Err(Trouble::Superseded);
+    }
+    if !survey.can_write() {
+        return Ok(false);
+    }
+    let standbys = {
+        let mut state = holder.turn(link)?;
+        for worker in Vec::from_iter(state.standbys.keys().copied()) {
+            match survey.answers.get(&worker) {
+                Some(standing) if standing.position.is_none() => state.remove(worker, seat, "its copy is missing or damaged"),
+                None if link.transport.is_silent(worker) => state.remove(worker, seat, "it does not answer"),
+                Some(_) | None => {}
+            }
+        }
+        // A worker that was away, or has a new volume, gets the record.
+        let is_known = survey.answers.values().all(|standing| standing.record.as_ref() == Some(&state.record));
+        state.is_recorded &= is_known;
+        holder.record(link, &mut state)?;
+        Vec::from_iter(state.standbys.keys().copied())
+    };
+    if standbys.iter().any(|worker| !survey.answers.contains_key(worker)) {
+        return Ok(false);
+    }
+    repairs.0.retain(|_, failed| failed.elapsed() < AVOID_TIME);
+    let candidates = survey
+        .answers
+        .iter()
+        .filter(|(worker, standing)| **worker != own && !standing.is_in_use && !repairs.0.contains_key(worker));
+    let candidates = candidates.map(|(worker, standing)| (*worker, &standing.place)).collect();
+    let chosen = choose(seat, link.transport.workers(), &holder.copies.settings.place, candidates, count);
+    for worker in chosen.iter().copied().filter(|worker| !standbys.contains(worker)) {
+        let reason = match add(holder, link, worker) {
+            Ok(()) => continue,
+            Err(Trouble::InUse | Trouble::Changed) => return Ok(false),
+            Err(Trouble::Peer(reason)) => reason,
+            Err(trouble) => return Err(trouble),
+        };
+        tracing::warn!("cannot copy the state of worker {seat} to worker {worker}: {reason}");
+        repairs.0.insert(worker, Instant::now());
+        return Ok(false);
+    }
+    {
+        let mut state = holder.turn(link)?;
+        if chosen.len() < count || chosen.iter().any(|worker| !state.standbys.contains_key(worker)) {
+            return Ok(false);
+        }
+        let is_exact = state.standbys.len() == count;
+        state.standbys.retain(|worker, _| chosen.contains(worker));
+        state.is_recorded &= is_exact;
+        holder.record(link, &mut state)?;
+    }
+    let is_unused = |worker: usize| worker != own && worker != seat && !chosen.contains(&worker);
+    for (worker, _) in survey.answers.iter().filter(|(worker, standing)| standing.has_files && is_unused(**worker)) {
+        // The next check tries again.
+        let _kept = link.call(*worker, Operation::Discard, &[]);
+    }
+    Ok(seat == own && survey.silent().is_empty())
+}
+
+/// The seat's home comes first, as it is to take the seat back. Then come workers in other zones and on other nodes, and among
+/// those the ones that follow the seat, so that each worker is a standby equally often.
+pub(super) fn choose(
+    seat: usize,
+    workers: usize,
+    own: &Place,
+    mut candidates: BTreeMap<usize, &Place>,
+    count: usize,
+) -> Vec<usize> {
+    let (mut chosen, mut taken) = (Vec::new(), vec![own]);
+    while chosen.len() < count {
+        let rank = |(worker, place): &(&usize, &&Place)| {
+            let shares =
+                |name: fn(&Place) -> &String| !name(place).is_empty() && taken.iter().any(|other| name(other) == name(place));
+            (**worker != seat, shares(|place| &place.node), shares(|place| &place.zone), (**worker + workers - seat) % workers)
+        };
+        let Some((&worker, &place)) = candidates.iter().min_by_key(rank) else { break };
+        candidates.remove(&worker);
+        chosen.push(worker);
+        taken.push(place);
+    }
+    chosen
+}
+
+fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
+    let (began, mut staged, mut bytes) = (Instant::now(), Staged::new(), 0);
+    let view = holder.view_of(link, worker, false)?;
+    let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
+    for _ in 0..PASSES_MAX {
+        let added = holder.stage_data(link, (worker, &view), &mut staged, &pace)?;
+        bytes += added;
+        if added <= QUICK_BYTES_MAX {
+            break;
+        }
+    }
+    let mut state = holder.turn(link)?;
+    let mut view = holder.view_of(link, worker, true)?;
+    let mut attempts = 0..PASSES_MAX;
+    while let Err(trouble) = holder.update(link, &mut state, (worker, &mut view), Some(&staged), Some(&|| true)) {
+        if !matches!(trouble, Trouble::Changed) || attempts.next().is_none() {
+            return Err(trouble);
+        }
+    }
+    // It gets every write from here on, even if the record takes a while.
+    state.standbys.insert(worker, Some(view));
+    state.is_recorded = false;
+    holder.record(link, &mut state)?;
+    let (seat, elapsed_ms) = (holder.seat, began.elapsed().as_millis() as u64);
+    tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {seat}");
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! One seat's files on this worker's volume: a whole checkpoint folder, in which the seat can run as it is.
+//!
+//! A batch is staged, then recorded in the index, then applied by renames. Opening the replica completes the last one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tiderace_storage::{create_directory, remove_file, replace_file, sync_directory};
+use twox_hash::XxHash3_64;
+
+use super::message::{Batch, CONTENT_BYTES_MAX, Chunk, Listing, Position};
+use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint, if_found};
+
+const INDEX_FILE: &str = "index.json";
+const STAGING_FOLDER: &str = "staged";
+/// A staged file is synced whenever it has grown by this much, so that no request waits for all of it.
+const UNSYNCED_BYTES_MAX: u64 = 32 << 20;
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    /// Has the index and the staged files.
+    folder: PathBuf,
+    pub layout: Layout,
+    index: Index,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Index {
+    position: Option<Position>,
+    /// Only batches change its files, so any other change is damage.
+    is_standby: bool,
+    digests: Digests,
+    /// The last batch: the staged file for each path, or `None` to remove it.
+    changes: BTreeMap<String, Option<String>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Error {
+    /// The copy is unchanged.
+    Refused(String),
+    /// It is unknown what the disk has.
+    Fatal(io::Error),
+}
+
+fn refused(error: io::Error) -> Error {
+    Error::Refused(error.to_string())
+}
+
+impl Replica {
+    pub fn open(folder: PathBuf, layout: Layout) -> io::Result<Self> {
+        let mut this = Self { index: read_checked(&folder, INDEX_FILE)?.unwrap_or_default(), folder, layout };
+        if !this.index.changes.is_empty() {
+            this.apply().and_then(|()| this.save())?;
+        }
+        Ok(this)
+    }
+
+    pub fn position(&self) -> Option<Position> {
+        self.index.position
+    }
+
+    pub fn has_files(&self) -> bool {
+        self.index.position.is_some() || !self.index.digests.0.is_empty()
+    }
+
+    pub fn digests(&self) -> &Digests {
+        &self.index.digests
+    }
+
+    /// Makes the next listing read every file.
+    pub fn forget_digests(&mut self) {
+        self.index.digests = Digests::default();
+    }
+
+    /// Records that this worker runs the seat, and how far its standbys are.
+    pub fn hold(&mut self, position: Position, digests: Digests) -> io::Result<()> {
+        self.index = Index { position: Some(position), is_standby: false, digests, changes: BTreeMap::new() };
+        self.save()
+    }
+
+    /// Gives up the position of a copy that has lost or changed a file. Reads only files that look changed.
+    pub fn verify(&mut self) -> io::Result<()> {
+        if self.index.position.is_none() {
+            return Ok(());
+        }
+        if !self.folder.join(INDEX_FILE).try_exists()? {
+            return Err(io::Error::other("its files were removed"));
+        }
+        let found = self.layout.scan()?;
+        if !self.index.is_standby {
+            let is_emptied = found.is_empty() && !self.index.digests.0.is_empty();
+            return if is_emptied { self.give_up(None) } else { Ok(()) };
+        }
+        for (path, (stamp, digest)) in self.index.digests.0.clone() {
+            match found.get(&path) {
+                Some(file) if file.stamp == stamp || Kind::of(&path) == Kind::Log => {}
+                Some(file) if self.digest(&path).is_ok_and(|own| own == digest) => self.index.digests.insert(&path, file, digest),
+                Some(_) | None => return self.give_up(Some(&path)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The files whose content a standby can check, each with its digest.
+    pub fn checkable(&self) -> Vec<(String, Digest)> {
+        let files = self.index.digests.0.iter().filter(|(path, _)| self.index.is_standby && Kind::of(path) != Kind::Log);
+        files.map(|(path, (_, digest))| (path.clone(), *digest)).collect()
+    }
+
+    /// Removes a file that didn't have this digest, unless a batch has replaced it since.
+    pub fn report_damage(&mut self, path: &str, expected: Digest) -> io::Result<()> {
+        let is_expected = self.index.is_standby && self.index.digests.0.get(path).is_some_and(|(_, digest)| *digest == expected);
+        if is_expected && self.digest(path).ok() != Some(expected) { self.give_up(Some(path)) } else { Ok(()) }
+    }
+
+    fn give_up(&mut self, damaged: Option<&str>) -> io::Result<()> {
+        let file = self.layout.root.join(damaged.unwrap_or_default());
+        tracing::warn!(path = %file.display(), "a copy of a checkpoint is damaged or missing; it will be fetched again");
+        self.index.position = None;
+        // The next listing then shows what is wrong with any other file.
+        self.forget_digests();
+        self.save()
+    }
+
+    pub fn list(&mut self) -> Result<Listing, Error> {
+        self.verify().map_err(Error::Fatal)?;
+        let (found, mut files) = (self.layout.scan().map_err(refused)?, BTreeMap::new());
+        self.index.digests.0.retain(|path, _| found.contains_key(path));
+        for (path, file) in found {
+            let known = self.index.digests.get(&path, &file);
+            if known.is_none() && !self.index.is_standby {
+                // A run that was killed may have left it unsynced.
+                File::open(self.layout.root.join(&path)).map_err(refused)?.sync_data().map_err(Error::Fatal)?;
+            }
+            let digest = known.map_or_else(|| self.digest(&path), Ok).map_err(refused)?;
+            self.index.digests.insert(&path, &file, digest);
+            files.insert(path, digest);
+        }
+        Ok(Listing { position: self.index.position, files })
+    }
+
+    /// The files may change meanwhile.
+    pub fn list_metadata(&self) -> Result<Listing, Error> {
+        let paths = self.layout.scan().map_err(refused)?.into_keys().filter(|path| Kind::of(path) == Kind::Metadata);
+        let files = paths.map(|path| self.digest(&path).map(|digest| (path, digest))).collect::<io::Result<_>>();
+        Ok(Listing { position: None, files: files.map_err(refused)? })
+    }
+
+    pub fn fetch(&self, path: &str, offset: u64) -> Result<Vec<u8>, Error> {
+        let (mut file, mut content) = (File::open(self.file(path)?).map_err(refused)?, Vec::new());
+        file.seek(SeekFrom::Start(offset))
+            .and_then(|_| file.take(CONTENT_BYTES_MAX as u64).read_to_end(&mut content))
+            .map_err(refused)?;
+        Ok(content)
+    }
+
+    pub fn stage(&self, generation: u64, chunks: &[Chunk], mut content: &[u8]) -> Result<(), Error> {
+        let folder = self.folder.join(STAGING_FOLDER);
+        if !folder.is_dir() {
+            create_directory(&folder).map_err(refused)?;
+        }
+        for chunk in chunks {
+            let part = content.split_off(..chunk.bytes).ok_or_else(|| Error::Refused("a message is truncated".to_owned()))?;
+            let (path, is_first) = (folder.join(staged_name(generation, chunk.file)), chunk.offset == 0);
+            let file = File::options().write(true).create(is_first).truncate(is_first).open(&path).map_err(refused)?;
+            if file.metadata().map_err(refused)?.len() < chunk.offset {
+                return Err(Error::Refused("a part of a file is missing".to_owned()));
+            }
+            if let Err(error) = file.write_all_at(part, chunk.offset) {
+                // The space is better used for this worker's own checkpoints.
+                let _stays = fs::remove_dir_all(&folder);
+                return Err(refused(error));
+            }
+            if (chunk.offset + part.len() as u64) / UNSYNCED_BYTES_MAX > chunk.offset / UNSYNCED_BYTES_MAX {
+                file.sync_data().map_err(Error::Fatal)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn commit(&mut self, generation: u64, batch: &Batch) -> Result<(), Error> {
+        if batch.position.is_some() && batch.position == self.index.position {
+            return Ok(());
+        }
+        self.check_base(batch.base)?;
+        batch.puts.keys().chain(&batch.removals).try_for_each(|path| self.file(path).map(drop))?;
+        let mut lengths =
+            BTreeMap::from_iter(self.layout.scan().map_err(refused)?.into_iter().map(|(path, file)| (path, file.bytes)));
+        batch.removals.iter().for_each(|path| _ = lengths.remove(path));
+        lengths.extend(batch.puts.iter().map(|(path, (_, digest))| (path.clone(), digest.bytes)));
+        if batch.fingerprint.is_some_and(|expected| expected != fingerprint(lengths.iter().map(|(path, bytes)| (path, *bytes)))) {
+            return Err(Error::Refused("its copy has other files than expected".to_owned()));
+        }
+        let (staging, mut digests) = (self.folder.join(STAGING_FOLDER), self.index.digests.clone());
+        let mut changes = BTreeMap::from_iter(batch.removals.iter().map(|path| (path.clone(), None)));
+        for (path, (number, digest)) in &batch.puts {
+            let name = staged_name(generation, *number);
+            let file = File::open(staging.join(&name)).map_err(refused)?;
+            let found = Found::of(&file.metadata().map_err(refused)?);
+            if found.bytes != digest.bytes {
+                return Err(Error::Refused(format!("a part of {path} is missing")));
+            }
+            file.sync_data().map_err(Error::Fatal)?;
+            digests.insert(path, &found, *digest);
+            changes.insert(path.clone(), Some(name));
+        }
+        digests.0.retain(|path, _| lengths.contains_key(path));
+        if !batch.puts.is_empty() {
+            sync_directory(&staging).map_err(Error::Fatal)?;
+        }
+        self.index = Index { position: batch.position, is_standby: batch.position.is_some(), digests, changes };
+        self.save().and_then(|()| self.apply()).map_err(Error::Fatal)?;
+        if batch.clears_staged {
+            fs::read_dir(staging).into_iter().flatten().flatten().for_each(|unused| drop(fs::remove_file(unused.path())));
+        }
+        Ok(())
+    }
+
+    pub fn write_log(
+        &self,
+        base: Option<Position>,
+        path: &str,
+        (offset, bytes): (u64, u64),
+        content: &[u8],
+    ) -> Result<(), Error> {
+        self.check_base(base)?;
+        let file = File::options().write(true).open(self.file(path)?).map_err(refused)?;
+        file.write_all_at(content, offset).map_err(refused)?;
+        if file.metadata().map_err(refused)?.len() != bytes {
+            file.set_len(bytes).map_err(refused)?;
+        }
+        file.sync_data().map_err(Error::Fatal)
+    }
+
+    /// Removes the copy. Never call it for the folder of this worker's own seat.
+    pub fn discard(&mut self) -> io::Result<()> {
+        self.index = Index::default();
+        remove_file(&self.folder, INDEX_FILE)?;
+        [&self.layout.root, &self.folder.join(STAGING_FOLDER)]
+            .iter()
+            .try_for_each(|folder| if_found(fs::remove_dir_all(folder)).map(drop))
+    }
+
+    fn check_base(&self, base: Option<Position>) -> Result<(), Error> {
+        if base == self.index.position { Ok(()) } else { Err(Error::Refused("its copy has changed".to_owned())) }
+    }
+
+    fn file(&self, path: &str) -> Result<PathBuf, Error> {
+        let file = self.layout.includes(path).then(|| self.layout.root.join(path));
+        file.ok_or_else(|| Error::Refused(format!("invalid path {:?}", &path[..path.floor_char_boundary(200)])))
+    }
+
+    fn digest(&self, path: &str) -> io::Result<Digest> {
+        Digest::of_file(&self.layout.root.join(path), &|_| Ok(()))
+    }
+
+    fn save(&self) -> io::Result<()> {
+        write_checked(&self.folder, INDEX_FILE, &self.index)
+    }
+
+    fn apply(&mut self) -> io::Result<()> {
+        let (root, staging) = (&self.layout.root, self.folder.join(STAGING_FOLDER));
+        let mut changes = Vec::from_iter(std::mem::take(&mut self.index.changes));
+        // A start may read the folder meanwhile, and takes a marker of published output without its manifest for damage.
+        changes.sort_by_key(|(path, staged)| (staged.is_none(), path.ends_with("-shown.json")));
+        let mut touched = BTreeSet::new();
+        for (path, staged) in changes {
+            let target = root.join(path);
+            let folder = target.parent().unwrap_or(root).to_owned();
+            if staged.is_some() && !folder.is_dir() {
+                create_directory(&folder)?;
+            }
+            // What is missing was done before a crash.
+            if_found(staged.map_or_else(|| fs::remove_file(&target), |name| fs::rename(staging.join(name), &target)))?;
+            touched.insert(folder);
+        }
+        touched.iter().try_for_each(|folder| if_found(sync_directory(folder)).map(drop))?;
+        for folder in touched.iter().rev() {
+            // This fails for one that has files.
+            let _kept = folder.ancestors().take_while(|folder| folder != root).try_for_each(fs::remove_dir);
+        }
+        Ok(())
+    }
+}
+
+fn staged_name(generation: u64, number: u64) -> String {
+    format!("{generation}-{number}")
+}
+
+/// Durably replaces a file of JSON, after a line with its checksum.
+pub(super) fn write_checked(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    if !folder.is_dir() {
+        create_directory(folder)?;
+    }
+    let json = serde_json::to_string(value)?;
+    replace_file(folder, name, format!("{}\n{json}\n", checksum(&json)).as_bytes())
+}
+
+/// `None` if the file is missing or damaged: the other workers then restore what it said.
+pub(super) fn read_checked<T: DeserializeOwned>(folder: &Path, name: &str) -> io::Result<Option<T>> {
+    let Some(bytes) = if_found(fs::read(folder.join(name)))? else { return Ok(None) };
+    let text = String::from_utf8_lossy(&bytes);
+    let intact = text.trim_end().split_once('\n').filter(|(line, json)| *line == checksum(json));
+    let value = intact.and_then(|(_, json)| serde_json::from_str(json).ok());
+    if value.is_none() {
+        tracing::warn!(path = %folder.join(name).display(), "ignoring a damaged file; the other workers have what it said");
+    }
+    Ok(value)
+}
+
+fn checksum(json: &str) -> String {
+    format!("xxh3 {:016x}", XxHash3_64::oneshot(json.as_bytes()))
+}

@@ -1,0 +1,329 @@
+//! What this worker keeps for all seats, and its answers to the workers that run them.
+//!
+//! ```text
+//! FOLDER/worker-<seat>/record.json    its promise, and the newest record that it has seen
+//!                      index.json     how far its copy is, and the digests of the files
+//!                      staged/        files that are arriving
+//!                      volume/        the copy. That of its own seat is where the worker has its state anyway
+//! ```
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
+use tiderace_cluster::CopyStore;
+use tiderace_protocol::WORKERS_MAX;
+
+use super::message::{self, Operation, Place, Position, Record, Reply, Request, Standing};
+use super::replica::{Error, Replica, read_checked, write_checked};
+use super::tree::{Digest, Digests, Kind, Layout, if_found};
+
+const RECORD_FILE: &str = "record.json";
+/// How fast a standby reads its copies to find damage.
+const SCRUB_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub ordinal: usize,
+    pub workers: usize,
+    /// How many copies each seat should have, counting its holder's.
+    pub wanted: usize,
+    /// The same for all processes of one deploy epoch of one job, and for no others.
+    pub start: String,
+    /// On the same file system as the layout's root.
+    pub folder: PathBuf,
+    pub layout: Layout,
+    pub place: Place,
+}
+
+/// One worker's share of the copies.
+#[derive(Debug)]
+pub struct Copies {
+    pub(super) settings: Settings,
+    seats: Vec<Seat>,
+    /// Numbers the files that this process stages anywhere.
+    staged: AtomicU64,
+    waits: Mutex<BTreeMap<usize, String>>,
+    failure: OnceLock<Diagnostic>,
+}
+
+#[derive(Debug)]
+struct Seat {
+    folder: PathBuf,
+    /// Never locked during I/O.
+    standing: Mutex<Standing>,
+    /// Locked while the record is written.
+    recording: Mutex<()>,
+    replica: Mutex<Replica>,
+}
+
+/// The content of [`RECORD_FILE`].
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    promised: u64,
+    record: Option<Record>,
+}
+
+impl Copies {
+    /// Reads what the volume has. Creates nothing.
+    pub fn open(mut settings: Settings) -> Result<Arc<Self>> {
+        settings.wanted = settings.wanted.clamp(1, settings.workers);
+        let open = |seat: usize| {
+            let folder = settings.folder.join(format!("worker-{seat}"));
+            let root = if seat == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
+            let replica = Replica::open(folder.clone(), settings.layout.at(root))?;
+            let Stored { promised, record } = read_checked(&folder, RECORD_FILE)?.unwrap_or_default();
+            let standing = Mutex::new(Standing { promised, record, place: settings.place.clone(), ..Standing::default() });
+            Ok(Seat { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
+        };
+        let seats = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
+        let this = Self { settings, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
+        this.verify();
+        this.failure().map_or(Ok(Arc::new(this)), Err)
+    }
+
+    /// How many copies each seat should have; 1 if the job keeps none.
+    pub fn wanted(&self) -> usize {
+        self.settings.wanted
+    }
+
+    /// The workers that have a current copy of a seat, other than the one that runs it, as far as this worker knows.
+    pub fn standbys(&self, seat: usize) -> Vec<usize> {
+        let record = self.standing(seat).record;
+        record.iter().flat_map(|record| record.current.iter().copied().filter(|worker| *worker != record.holder)).collect()
+    }
+
+    /// Completes "waiting for".
+    pub fn waiting_for(&self) -> Option<String> {
+        lock(&self.waits).values().next().cloned()
+    }
+
+    /// Set once the volume has failed. The process must then exit.
+    pub fn failure(&self) -> Option<Diagnostic> {
+        self.failure.get().cloned()
+    }
+
+    /// Where a seat has what this worker's own has at `path`.
+    pub fn path_of(&self, seat: usize, path: &Path) -> PathBuf {
+        let root = lock(&self.seats[seat].replica).layout.root.clone();
+        path.strip_prefix(&self.settings.layout.root).map_or_else(|_| path.to_owned(), |below| root.join(below))
+    }
+
+    /// Whether the volume has anything of copies.
+    pub(crate) fn is_used(&self) -> bool {
+        self.wanted() > 1 || self.settings.folder.exists()
+    }
+
+    /// Notices files that are missing or changed.
+    pub(crate) fn verify(&self) {
+        (0..WORKERS_MAX).for_each(|seat| drop(self.change(seat, Replica::verify)));
+    }
+
+    /// Reads all copies slowly, to notice any other damage. `pause` returns false to end that.
+    pub(crate) fn scrub(&self, pause: &dyn Fn(Duration) -> bool) {
+        let pace = |bytes: u64| match pause(Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND)) {
+            true => Ok(()),
+            false => Err(io::Error::other("ended")),
+        };
+        for (at, seat) in self.seats.iter().enumerate() {
+            let (root, files) = {
+                let replica = lock(&seat.replica);
+                (replica.layout.root.clone(), replica.checkable())
+            };
+            for (path, expected) in files {
+                let is_intact = Digest::of_file(&root.join(&path), &pace).is_ok_and(|found| found == expected);
+                if !pause(Duration::ZERO)
+                    || !is_intact && self.change(at, |replica| replica.report_damage(&path, expected)).is_err()
+                {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Removes what the job no longer needs. Call it once the start has a checkpoint: until then it may be taken back.
+    pub(crate) fn remove_unused(&self) {
+        let Settings { workers, wanted, ordinal, folder, .. } = &self.settings;
+        for (at, seat) in self.seats.iter().enumerate().filter(|(at, _)| at >= workers && at != ordinal) {
+            if seat.folder.exists() && self.change(at, Replica::discard).is_ok() {
+                let _recording = lock(&seat.recording);
+                lock(&seat.standing).record = None;
+                warn_unless_removed(&seat.folder);
+            }
+        }
+        if *wanted == 1 {
+            warn_unless_removed(folder);
+        }
+    }
+
+    pub(super) fn standing(&self, seat: usize) -> Standing {
+        lock(&self.seats[seat].standing).clone()
+    }
+
+    pub(super) fn next_staged(&self) -> u64 {
+        self.staged.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn set_wait(&self, seat: usize, what: Option<String>) {
+        let mut waits = lock(&self.waits);
+        match what {
+            Some(what) => waits.insert(seat, what),
+            None => waits.remove(&seat),
+        };
+    }
+
+    pub(super) fn forget_digests(&self, seat: usize) {
+        lock(&self.seats[seat].replica).forget_digests();
+    }
+
+    /// Keeps other workers out of a seat's files, so that it can run on them. `None` if a later generation has come first.
+    pub(super) fn begin_use(&self, seat: usize, generation: u64) -> Result<Option<(Layout, Digests)>> {
+        self.change(seat, |replica| {
+            if self.standing(seat).promised != generation {
+                return Ok(None);
+            }
+            let digests = replica.digests().clone();
+            replica.hold((generation, 0), digests.clone())?;
+            lock(&self.seats[seat].standing).is_in_use = true;
+            Ok(Some((replica.layout.clone(), digests)))
+        })
+    }
+
+    /// Records how far the standbys of a seat in use are.
+    pub(super) fn note_progress(&self, seat: usize, position: Position, digests: Digests) -> Result<()> {
+        self.change(seat, |replica| {
+            let is_own =
+                self.standing(seat).is_in_use && replica.position().is_some_and(|(generation, _)| generation == position.0);
+            if is_own { replica.verify().and_then(|()| replica.hold(position, digests)) } else { Ok(()) }
+        })
+    }
+
+    pub(super) fn end_use(&self, seat: usize) {
+        lock(&self.seats[seat].standing).is_in_use = false;
+    }
+
+    /// Answers a request of this or another worker.
+    pub(super) fn handle(&self, request: &Request, content: &[u8]) -> (Reply, Vec<u8>) {
+        let mut fetched = Vec::new();
+        let reply = match self.failure() {
+            Some(failure) => Err(Error::Refused(failure.message)),
+            None if request.start != self.settings.start => Err(Error::Refused("it belongs to another start".to_owned())),
+            None if request.seat >= WORKERS_MAX => Err(Error::Refused(format!("there is no worker {}", request.seat))),
+            None => self.perform(request, content, &mut fetched),
+        };
+        match reply {
+            Ok(reply) => (reply, fetched),
+            Err(Error::Refused(reason)) => (Reply::Failed(reason), Vec::new()),
+            Err(Error::Fatal(error)) => (Reply::Failed(self.fail(&error).message), Vec::new()),
+        }
+    }
+
+    fn perform(&self, request: &Request, content: &[u8], fetched: &mut Vec<u8>) -> Result<Reply, Error> {
+        let (at, generation) = (request.seat, request.generation);
+        let seat = &self.seats[at];
+        match &request.operation {
+            Operation::Read => return Ok(Reply::Standing(self.standing(at))),
+            Operation::Write { record, enrolls } => return seat.record(generation, Some((record, *enrolls))),
+            Operation::Promise if matches!(seat.record(generation, None)?, Reply::Superseded) => return Ok(Reply::Superseded),
+            _ => {}
+        }
+        // A promise waits here for a batch that is being applied, and later ones see it.
+        let mut replica = lock(&seat.replica);
+        let Standing { promised, is_in_use, .. } = self.standing(at);
+        let done = match &request.operation {
+            Operation::Promise => replica.verify().map_err(Error::Fatal),
+            Operation::List { is_metadata_only: true } => return replica.list_metadata().map(Reply::Listing),
+            Operation::Fetch { path, offset } if Kind::of(path) == Kind::Metadata || !is_in_use => {
+                replica.fetch(path, *offset).map(|content| *fetched = content)
+            }
+            _ if generation < promised => return Ok(Reply::Superseded),
+            _ if is_in_use => return Ok(Reply::InUse),
+            Operation::List { .. } => {
+                let listing = replica.list();
+                seat.show(&replica);
+                return listing.map(Reply::Listing);
+            }
+            Operation::Put { chunks, batch } => {
+                replica.stage(generation, chunks, content)?;
+                batch.iter().try_for_each(|batch| replica.commit(generation, batch))
+            }
+            Operation::WriteLog { base, path, offset, bytes } => replica.write_log(*base, path, (*offset, *bytes), content),
+            Operation::Discard if at != self.settings.ordinal => replica.discard().map_err(Error::Fatal),
+            Operation::Discard | Operation::Read | Operation::Write { .. } | Operation::Fetch { .. } => Ok(()),
+        };
+        seat.show(&replica);
+        done.map(
+            |()| if matches!(request.operation, Operation::Promise) { Reply::Standing(self.standing(at)) } else { Reply::Done },
+        )
+    }
+
+    fn change<T>(&self, seat: usize, change: impl FnOnce(&mut Replica) -> io::Result<T>) -> Result<T> {
+        let mut replica = lock(&self.seats[seat].replica);
+        let changed = change(&mut replica);
+        self.seats[seat].show(&replica);
+        changed.map_err(|error| self.fail(&error))
+    }
+
+    fn fail(&self, error: &io::Error) -> Diagnostic {
+        self.failure.get_or_init(|| unusable(&self.settings.folder, error)).clone()
+    }
+}
+
+impl Seat {
+    fn show(&self, replica: &Replica) {
+        let mut standing = lock(&self.standing);
+        (standing.position, standing.has_files) = (replica.position(), replica.has_files());
+    }
+
+    /// Stores a promise, and a record if there is one.
+    fn record(&self, generation: u64, record: Option<(&Record, bool)>) -> Result<Reply, Error> {
+        let _recording = lock(&self.recording);
+        let Standing { promised, record: known, .. } = lock(&self.standing).clone();
+        if generation < promised {
+            return Ok(Reply::Superseded);
+        }
+        if known.is_none() && record.is_some_and(|(_, enrolls)| !enrolls) {
+            return Ok(Reply::Blank);
+        }
+        let newest =
+            known.iter().chain(record.map(|(record, _)| record)).max_by_key(|record| (record.generation, record.revision));
+        let stored = Stored { promised: generation, record: newest.cloned() };
+        if (stored.promised, &stored.record) != (promised, &known) {
+            write_checked(&self.folder, RECORD_FILE, &stored).map_err(Error::Fatal)?;
+            let mut standing = lock(&self.standing);
+            (standing.promised, standing.record) = (stored.promised, stored.record);
+        }
+        Ok(Reply::Done)
+    }
+}
+
+impl CopyStore for Copies {
+    fn answer(&self, message: &[u8]) -> Vec<u8> {
+        let (reply, content) = match message::decode(message) {
+            Ok((request, content)) => self.handle(&request, content),
+            Err(reason) => (Reply::Failed(reason), Vec::new()),
+        };
+        message::encode(&reply, &content)
+    }
+
+    fn has_copy(&self, seat: usize, worker: usize) -> bool {
+        self.standing(seat).record.is_some_and(|record| record.current.contains(&worker))
+    }
+}
+
+pub(super) fn unusable(folder: &Path, error: &io::Error) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointFailed, format!("cannot use the copies of checkpoints in {}: {error}", folder.display()))
+        .hint("check the volume's free space and permissions, then restart the worker; the others have copies of its state")
+}
+
+fn warn_unless_removed(folder: &Path) {
+    if let Err(error) = if_found(fs::remove_dir_all(folder)) {
+        tracing::warn!(%error, "cannot remove {}, which the job no longer needs", folder.display());
+    }
+}

@@ -1,0 +1,380 @@
+//! Workers in one process, with real folders. The simulator adds crashes, power losses and whole jobs.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use tiderace_base::error::{Code, Result};
+use tiderace_base::sync::lock;
+use tiderace_cluster::CopyStore as _;
+use tiderace_runtime::runtime::CopyScope;
+
+use super::message::{self, Batch, Chunk, Operation, Reply, Request};
+use super::tree::Digest;
+use super::{Claim, Copies, Layout, Place, Settings, Transport, repair};
+
+const TABLES: &str = "checkpoints/0123456789abcdef/core-0/shard-1.data";
+const MANIFEST: &str = "checkpoints/0123456789abcdef/v1.json";
+const LOG: &str = ".ingest/table-1/core-0/wal-0.seg";
+const LARGE_BYTES: usize = 2 * message::CONTENT_BYTES_MAX + 7;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+struct Network {
+    workers: Mutex<Vec<Arc<Copies>>>,
+    /// These reach nobody, and nobody reaches them.
+    cut_off: Mutex<BTreeSet<usize>>,
+    bytes: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Port(Arc<Network>, usize);
+
+impl Transport for Port {
+    fn send(&self, worker: usize, message: Vec<u8>) -> Receiver<Result<Vec<u8>, String>> {
+        let (sender, receiver) = channel();
+        if !self.is_silent(worker) {
+            let copies = lock(&self.0.workers)[worker].clone();
+            let answer = copies.answer(&message);
+            self.0.bytes.fetch_add(message.len() + answer.len(), Ordering::Relaxed);
+            sender.send(Ok(answer)).unwrap();
+        }
+        receiver
+    }
+
+    fn workers(&self) -> usize {
+        lock(&self.0.workers).len()
+    }
+
+    fn is_silent(&self, worker: usize) -> bool {
+        lock(&self.0.cut_off).iter().any(|cut| *cut == worker || *cut == self.1)
+    }
+}
+
+struct Job {
+    folder: TempDir,
+    network: Arc<Network>,
+    /// The workers, the copies and the deploy epoch.
+    shape: (usize, usize, u64),
+}
+
+impl Job {
+    fn new(workers: usize, wanted: usize) -> Self {
+        let mut job = Self { folder: tempfile::tempdir().unwrap(), network: Arc::default(), shape: (0, 0, 0) };
+        job.deploy(workers, wanted, workers);
+        job
+    }
+
+    /// Worker 0 runs its seat, with a file of each kind.
+    fn running(workers: usize, wanted: usize) -> (Self, Claim) {
+        let job = Self::new(workers, wanted);
+        job.write(0, 0, TABLES, &vec![1; LARGE_BYTES]);
+        job.write(0, 0, MANIFEST, b"first");
+        job.write(0, 0, LOG, &[0; 8]);
+        let claim = job.run(0, 0).unwrap();
+        job.expect_standbys(0, &Vec::from_iter(1..wanted));
+        (job, claim)
+    }
+
+    fn deploy(&mut self, workers: usize, wanted: usize, pods: usize) {
+        self.shape = (workers, wanted, self.shape.2 + 1);
+        *lock(&self.network.workers) = (0..pods).map(|ordinal| self.open(ordinal)).collect();
+    }
+
+    fn volume(&self, worker: usize) -> PathBuf {
+        self.folder.path().join(worker.to_string())
+    }
+
+    fn open(&self, ordinal: usize) -> Arc<Copies> {
+        let ((workers, wanted, epoch), volume) = (self.shape, self.volume(ordinal));
+        let (folder, layout) = (volume.join(".copies"), Layout::of_pod(&volume, Path::new("./checkpoints"), ".ingest"));
+        Copies::open(Settings { ordinal, workers, wanted, start: epoch.to_string(), folder, layout, place: Place::default() })
+            .unwrap()
+    }
+
+    fn copies(&self, worker: usize) -> Arc<Copies> {
+        lock(&self.network.workers)[worker].clone()
+    }
+
+    fn restart(&self, worker: usize) {
+        let copies = self.open(worker);
+        lock(&self.network.workers)[worker] = copies;
+    }
+
+    fn empty(&self, worker: usize) {
+        fs::remove_dir_all(self.volume(worker)).unwrap();
+        self.restart(worker);
+    }
+
+    fn cut_off(&self, workers: &[usize]) {
+        *lock(&self.network.cut_off) = workers.iter().copied().collect();
+    }
+
+    fn file(&self, worker: usize, seat: usize, path: &str) -> PathBuf {
+        self.copies(worker).path_of(seat, &self.volume(worker).join(path))
+    }
+
+    fn write(&self, worker: usize, seat: usize, path: &str, content: &[u8]) {
+        let file = self.file(worker, seat, path);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, content).unwrap();
+    }
+
+    fn read(&self, worker: usize, seat: usize, path: &str) -> Option<Vec<u8>> {
+        fs::read(self.file(worker, seat, path)).ok()
+    }
+
+    /// Gives up with TR-5000 if it has to wait for more than a transfer.
+    fn claim(&self, worker: usize, seat: usize, is_suspect: bool) -> Result<Claim> {
+        let copies = self.copies(worker);
+        let waits = || copies.waiting_for().is_some_and(|what| !what.contains("MiB"));
+        Claim::take(&copies, Arc::new(Port(self.network.clone(), worker)), seat, is_suspect, &waits)
+    }
+
+    fn run(&self, worker: usize, seat: usize) -> Result<Claim> {
+        let claim = self.claim(worker, seat, false)?;
+        claim.standbys().copy(CopyScope::Start(&|| true), &|| false).map(|()| claim)
+    }
+
+    fn recover(&self, worker: usize, is_optional: bool) -> Result<()> {
+        self.copies(worker).recover(&Port(self.network.clone(), worker), Duration::ZERO, is_optional, &|| false)
+    }
+
+    /// Waits for the repairs of seat 0, as a worker sees them.
+    fn expect_standbys(&self, worker: usize, expected: &[usize]) {
+        let mut others = (0..self.shape.0).filter(|other| *other == worker || expected.contains(other));
+        assert!(
+            others.all(|other| eventually(|| self.copies(other).standbys(0) == expected)),
+            "{:?}",
+            self.copies(worker).standbys(0)
+        );
+    }
+}
+
+fn eventually(holds: impl Fn() -> bool) -> bool {
+    let began = Instant::now();
+    while !holds() && began.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    holds()
+}
+
+fn copy(claim: &Claim, scope: CopyScope<'_>) -> Result<()> {
+    claim.standbys().copy(scope, &|| false)
+}
+
+fn append(job: &Job, (worker, claim): (usize, &Claim), offset: u64, content: &[u8]) -> Result<()> {
+    let file = job.file(worker, 0, LOG);
+    File::options().write(true).open(&file).unwrap().write_all_at(content, offset).unwrap();
+    claim.standbys().copy_write(&file, offset..offset + content.len() as u64, &|| false)
+}
+
+fn flip_a_bit(file: &Path) {
+    let file = File::options().write(true).open(file).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(&[3], 100).and_then(|()| file.set_modified(modified)).unwrap();
+}
+
+#[test]
+fn a_standby_takes_over_with_every_write_and_fences_the_holder() {
+    let (job, zombie) = Job::running(3, 2);
+    append(&job, (0, &zombie), 2, b"acknowledged").unwrap();
+    job.cut_off(&[0]);
+    let heir = job.run(1, 0).unwrap();
+    assert_eq!(job.read(1, 0, LOG).unwrap(), b"\0\0acknowledged");
+    assert_eq!(job.read(1, 0, TABLES).unwrap(), vec![1; LARGE_BYTES]);
+    job.expect_standbys(1, &[2]);
+    job.cut_off(&[]);
+    assert_eq!(append(&job, (0, &zombie), 14, b"late").unwrap_err().code, Code::RunInterrupted);
+    assert!(zombie.is_superseded() && !heir.is_superseded());
+    assert!([1, 2].iter().all(|worker| job.read(*worker, 0, LOG).unwrap() == b"\0\0acknowledged"));
+}
+
+#[test]
+fn a_holder_that_is_cut_off_cannot_go_on_without_its_standby() {
+    let (job, claim) = Job::running(3, 2);
+    job.cut_off(&[0]);
+    job.write(0, 0, MANIFEST, b"second");
+    let copies = job.copies(0);
+    let waits = || copies.waiting_for().is_some_and(|what| what == "workers 1, 2 to record who has the state of worker 0");
+    assert_eq!(claim.standbys().copy(CopyScope::Metadata, &waits).unwrap_err().code, Code::RunInterrupted);
+}
+
+#[test]
+fn an_outdated_copy_is_never_used() {
+    let (job, claim) = Job::running(3, 2);
+    job.cut_off(&[1]);
+    append(&job, (0, &claim), 0, b"only on 0 and 2").unwrap();
+    job.expect_standbys(0, &[2]);
+    drop(claim);
+    job.cut_off(&[0]);
+    let _heir = job.run(1, 0).unwrap();
+    assert_eq!(job.read(1, 0, LOG).unwrap(), b"only on 0 and 2");
+}
+
+#[test]
+fn a_minority_cannot_claim_and_an_emptied_volume_is_no_vote() {
+    let (job, claim) = Job::running(3, 3);
+    drop(claim);
+    job.cut_off(&[0, 2]);
+    assert_eq!(job.run(1, 0).unwrap_err().code, Code::RunInterrupted);
+    job.empty(2);
+    job.cut_off(&[0]);
+    assert_eq!(job.run(1, 0).unwrap_err().code, Code::RunInterrupted);
+    job.cut_off(&[]);
+    job.run(1, 0).unwrap();
+}
+
+#[test]
+fn losing_every_copy_is_an_error_unless_the_start_needs_none() {
+    for workers in [3, 5] {
+        let (mut job, claim) = Job::running(workers, 2);
+        drop(claim);
+        [0, 1].into_iter().for_each(|worker| job.empty(worker));
+        assert_eq!(job.run(0, 0).unwrap_err().code, Code::StateLost);
+        assert_eq!(job.recover(0, true).unwrap_err().code, Code::StateLost, "the same start has had a checkpoint");
+        job.deploy(workers, 2, workers);
+        assert_eq!(job.recover(0, false).unwrap_err().code, Code::StateLost);
+        job.recover(0, true).unwrap();
+    }
+}
+
+#[test]
+fn of_two_workers_one_restores_the_other_but_cannot_take_over() {
+    let (job, claim) = Job::running(2, 2);
+    drop(claim);
+    job.cut_off(&[0]);
+    assert_eq!(job.run(1, 0).unwrap_err().code, Code::RunInterrupted);
+    job.empty(0);
+    job.cut_off(&[]);
+    job.recover(0, false).unwrap();
+    assert_eq!(job.read(0, 0, TABLES).unwrap(), vec![1; LARGE_BYTES]);
+}
+
+#[test]
+fn a_worker_that_returns_gets_only_what_it_lacks_and_the_spare_copy_goes() {
+    let (job, claim) = Job::running(3, 2);
+    drop(claim);
+    job.cut_off(&[0]);
+    let heir = job.run(1, 0).unwrap();
+    job.expect_standbys(1, &[2]);
+    job.write(1, 0, "checkpoints/0123456789abcdef/v2.json", b"second");
+    fs::remove_file(job.file(1, 0, MANIFEST)).unwrap();
+    copy(&heir, CopyScope::Commit(&|| true)).unwrap();
+    job.network.bytes.store(0, Ordering::Relaxed);
+    job.cut_off(&[]);
+    job.expect_standbys(1, &[0]);
+    assert!(job.network.bytes.load(Ordering::Relaxed) < LARGE_BYTES / 10);
+    assert_eq!(
+        (job.read(0, 0, MANIFEST), job.read(0, 0, "checkpoints/0123456789abcdef/v2.json")),
+        (None, Some(b"second".to_vec()))
+    );
+    assert!(eventually(|| job.read(2, 0, TABLES).is_none()));
+}
+
+#[test]
+fn files_leave_a_copy_only_while_the_volume_is_whole() {
+    let (job, claim) = Job::running(3, 2);
+    fs::remove_file(job.file(0, 0, TABLES)).unwrap();
+    [CopyScope::Metadata, CopyScope::Data, CopyScope::Commit(&|| false)]
+        .into_iter()
+        .for_each(|scope| copy(&claim, scope).unwrap());
+    assert!(job.read(1, 0, TABLES).is_some());
+    copy(&claim, CopyScope::Commit(&|| true)).unwrap();
+    assert!(job.read(1, 0, TABLES).is_none());
+}
+
+#[test]
+fn a_damaged_copy_is_found_and_fetched_again() {
+    let (job, claim) = Job::running(3, 2);
+    let (standby, file) = (job.copies(1), job.file(1, 0, TABLES));
+    let damages: [(&dyn Fn(), &dyn Fn()); 2] =
+        [(&|| flip_a_bit(&file), &|| standby.scrub(&|_| true)), (&|| fs::remove_file(&file).unwrap(), &|| standby.verify())];
+    for (damage, find) in damages {
+        damage();
+        find();
+        copy(&claim, CopyScope::Start(&|| true)).unwrap();
+        assert!(eventually(|| job.read(1, 0, TABLES) == Some(vec![1; LARGE_BYTES])));
+        job.expect_standbys(0, &[1]);
+    }
+}
+
+#[test]
+fn a_holder_replaces_its_own_damaged_file_from_a_standby() {
+    let (job, claim) = Job::running(3, 2);
+    copy(&claim, CopyScope::Commit(&|| true)).unwrap();
+    drop(claim);
+    flip_a_bit(&job.file(0, 0, TABLES));
+    let _claim = job.claim(0, 0, true).unwrap();
+    assert_eq!(job.read(0, 0, TABLES).unwrap(), vec![1; LARGE_BYTES]);
+}
+
+#[test]
+fn a_volume_from_a_backup_catches_up_with_its_standby() {
+    let (job, claim) = Job::running(3, 2);
+    job.write(0, 0, MANIFEST, b"later");
+    copy(&claim, CopyScope::Metadata).unwrap();
+    drop(claim);
+    job.write(0, 0, MANIFEST, b"first");
+    job.restart(0);
+    let _claim = job.claim(0, 0, false).unwrap();
+    assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"later");
+}
+
+#[test]
+fn a_smaller_job_finds_a_state_that_only_a_donor_has() {
+    let (mut job, claim) = Job::running(3, 2);
+    job.cut_off(&[1]);
+    append(&job, (0, &claim), 0, b"only on 0 and 2").unwrap();
+    job.expect_standbys(0, &[2]);
+    drop(claim);
+    job.cut_off(&[]);
+    job.empty(0);
+    job.deploy(2, 2, 3);
+    job.recover(0, false).unwrap();
+    assert_eq!(job.read(0, 0, LOG).unwrap(), b"only on 0 and 2");
+    job.deploy(1, 1, 2);
+    job.recover(0, false).unwrap();
+    assert_eq!(job.copies(1).standbys(0), [0; 0], "nobody keeps the copies of a job without any current");
+}
+
+#[test]
+fn standbys_are_on_other_nodes_and_in_other_zones_and_follow_the_seat() {
+    let place = |node: &str, zone: &str| Place { node: node.to_owned(), zone: zone.to_owned() };
+    let places = [place("a", "x"), place("a", "x"), place("b", "x"), place("c", "y"), place("d", "y")];
+    let choose = |places: &[Place], seat: usize, holder: usize, count| {
+        let others = places.iter().enumerate().filter(|(worker, _)| *worker != holder);
+        repair::choose(seat, places.len(), &places[holder], others.collect(), count)
+    };
+    assert_eq!(choose(&places, 0, 0, 4), [3, 2, 4, 1]);
+    assert_eq!(choose(&places, 0, 1, 2), [0, 3], "the home comes first");
+    let unknown = vec![Place::default(); 4];
+    assert_eq!(Vec::from_iter((0..4).flat_map(|seat| choose(&unknown, seat, seat, 1))), [1, 2, 3, 0]);
+}
+
+#[test]
+fn paths_outside_a_copy_and_broken_messages_are_refused() {
+    let job = Job::new(2, 2);
+    let copies = job.copies(0);
+    let message = |operation| message::encode(&Request { start: "1".to_owned(), seat: 0, generation: 1, operation }, b"x");
+    let is_refused = |message: &[u8]| matches!(message::decode(&copies.answer(message)).unwrap().0, Reply::Failed(_));
+    let put = |path: &str| {
+        let batch = Batch { puts: BTreeMap::from([(path.to_owned(), (0, Digest { bytes: 1, xxh3: 0 }))]), ..Batch::default() };
+        message(Operation::Put { chunks: vec![Chunk { file: 0, offset: 0, bytes: 1 }], batch: Some(batch) })
+    };
+    job.write(0, 0, "owner.json", b"private");
+    for path in ["owner.json", "../0/owner.json", "checkpoints/../owner.json", "/owner.json", ".ingest/../owner.json"] {
+        assert!(is_refused(&put(path)) && is_refused(&message(Operation::Fetch { path: path.to_owned(), offset: 0 })), "{path}");
+    }
+    let whole = put(MANIFEST);
+    assert!((0..whole.len()).all(|bytes| is_refused(&whole[..bytes])));
+    assert!(!is_refused(&whole));
+}

@@ -1,0 +1,187 @@
+//! The files of a volume that are copied, and how to tell that one has changed.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::hash::Hasher as _;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tiderace_storage::FileName;
+use twox_hash::XxHash3_64;
+
+/// Files up to this size are compared by content, as one may be replaced twice within a tick of the file system's clock.
+const SMALL_BYTES_MAX: u64 = 8 << 10;
+const BUFFER_BYTES: u64 = 1 << 20;
+/// The only hidden file that is not scratch.
+const REVISIONS_MARKER: &str = ".revisions";
+
+/// Where a worker's state is on its volume.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    pub(super) root: PathBuf,
+    /// Relative to the root: empty, or with a final slash.
+    checkpoints: String,
+    /// The folder of webhook logs, likewise. A volume with one has its checkpoints in a folder for each revision.
+    logs: Option<String>,
+}
+
+/// How a file changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Tables and outbox pieces: large, and needed only once a checkpoint is prepared.
+    Data,
+    /// Written in place. Its writer reports each change.
+    Log,
+    /// Small, and replaced as a whole.
+    Metadata,
+}
+
+/// Identifies the content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Digest {
+    pub bytes: u64,
+    pub xxh3: u64,
+}
+
+/// A file as its folder lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Found {
+    pub bytes: u64,
+    pub inode: u64,
+    /// Changes with the file.
+    pub stamp: String,
+}
+
+/// The digests that were computed so far, each with the stamp that its file had.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Digests(pub BTreeMap<String, (String, Digest)>);
+
+impl Layout {
+    /// The working directory of `serve`, with the two folders relative to it.
+    pub fn of_pod(root: &Path, checkpoints: &Path, logs: &str) -> Self {
+        Self { root: root.to_owned(), checkpoints: folder_text(checkpoints), logs: Some(format!("{logs}/")) }
+    }
+
+    /// A worker's folder in a directory that the workers share, and that has the webhook logs itself.
+    pub fn of_process(root: &Path, checkpoints: &Path) -> Self {
+        Self { root: root.to_owned(), checkpoints: folder_text(checkpoints), logs: None }
+    }
+
+    pub(super) fn at(&self, root: PathBuf) -> Self {
+        Self { root, ..self.clone() }
+    }
+
+    pub(super) fn has_logs(&self) -> bool {
+        self.logs.is_some()
+    }
+
+    /// Whether a file or folder is copied. Such a path stays below the root.
+    pub(super) fn includes(&self, path: &str) -> bool {
+        let is_plain = |path: &str| {
+            path.split('/').all(|name| FileName::new(name).is_some()) && !path.ends_with(".new") && !path.ends_with(".tmp")
+        };
+        if let Some(rest) = self.logs.as_ref().and_then(|logs| path.strip_prefix(logs)) {
+            return is_plain(rest);
+        }
+        let Some(rest) = path.strip_prefix(&self.checkpoints) else { return false };
+        let is_revision = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        rest == REVISIONS_MARKER || is_plain(rest) && (self.logs.is_none() || rest.split('/').next().is_some_and(is_revision))
+    }
+
+    /// The path of a file that is copied, relative to the root.
+    pub(super) fn relative(&self, file: &Path) -> Option<String> {
+        let mut path = folder_text(file.strip_prefix(&self.root).ok()?);
+        path.pop();
+        self.includes(&path).then_some(path)
+    }
+
+    /// All files that are copied. Links are not followed.
+    pub(super) fn scan(&self) -> io::Result<BTreeMap<String, Found>> {
+        let (mut files, mut folders) = (BTreeMap::new(), Vec::from_iter(self.logs.iter().chain([&self.checkpoints]).cloned()));
+        while let Some(folder) = folders.pop() {
+            let entries = fs::read_dir(self.root.join(&folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+            for entry in if_found(entries)?.unwrap_or_default() {
+                let path = format!("{folder}{}", entry.file_name().to_string_lossy());
+                match if_found(entry.metadata())?.filter(|_| self.includes(&path)) {
+                    Some(found) if found.is_dir() => folders.push(path + "/"),
+                    Some(found) if found.is_file() => _ = files.insert(path, Found::of(&found)),
+                    Some(_) | None => {}
+                }
+            }
+        }
+        Ok(files)
+    }
+}
+
+impl Kind {
+    pub fn of(path: &str) -> Self {
+        let folder = path.rsplit('/').nth(1).unwrap_or_default();
+        if folder == "undo" || path.ends_with(".seg") {
+            Self::Log
+        } else if folder.starts_with("core-") || path.ends_with(".out") {
+            Self::Data
+        } else {
+            Self::Metadata
+        }
+    }
+}
+
+impl Digest {
+    /// Calls `pace` after each block, and stops if that fails.
+    pub fn of_file(file: &Path, pace: &dyn Fn(u64) -> io::Result<()>) -> io::Result<Self> {
+        let (file, mut hasher, mut block, mut bytes) = (File::open(file)?, XxHash3_64::new(), Vec::new(), 0);
+        while (&file).take(BUFFER_BYTES).read_to_end(&mut block)? > 0 {
+            hasher.write(&block);
+            bytes += block.len() as u64;
+            pace(block.len() as u64)?;
+            block.clear();
+        }
+        Ok(Self { bytes, xxh3: hasher.finish() })
+    }
+}
+
+impl Found {
+    pub fn of(file: &Metadata) -> Self {
+        let numbers = [file.ino(), file.len(), file.mtime() as u64, file.mtime_nsec() as u64];
+        let stamp = format!("{:016x}", XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()));
+        Self { bytes: file.len(), inode: file.ino(), stamp }
+    }
+}
+
+impl Digests {
+    /// `None` if the file must be read to know it.
+    pub fn get(&self, path: &str, found: &Found) -> Option<Digest> {
+        let is_reliable = match Kind::of(path) {
+            Kind::Data => true,
+            Kind::Log => false,
+            Kind::Metadata => found.bytes > SMALL_BYTES_MAX,
+        };
+        self.0.get(path).filter(|(stamp, _)| is_reliable && *stamp == found.stamp).map(|(_, digest)| *digest)
+    }
+
+    pub fn insert(&mut self, path: &str, found: &Found, digest: Digest) {
+        self.0.insert(path.to_owned(), (found.stamp.clone(), digest));
+    }
+}
+
+/// Stands for a set of files with their lengths. That of a log doesn't count, as it changes between two batches.
+pub(super) fn fingerprint<'a>(files: impl Iterator<Item = (&'a String, u64)>) -> u64 {
+    let hash = |(path, bytes): (&String, u64)| {
+        XxHash3_64::oneshot_with_seed(if Kind::of(path) == Kind::Log { 0 } else { bytes }, path.as_bytes())
+    };
+    files.map(hash).fold(0, u64::wrapping_add)
+}
+
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn folder_text(path: &Path) -> String {
+    let names = path.components().filter(|part| *part != Component::CurDir);
+    names.map(|name| format!("{}/", name.as_os_str().to_string_lossy())).collect()
+}
