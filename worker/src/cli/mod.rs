@@ -122,7 +122,9 @@ impl Console {
                 if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
-                let of_storage = Vec::from_iter(checkpoints::changed_meaning(&plan, &file));
+                let of_storage = Vec::from_iter(
+                    checkpoints::changed_meaning(&plan, &file).into_iter().chain(checkpoints::too_many_copies(&file)),
+                );
                 let notes = [plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
                 plan_check::notes(&notes, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();

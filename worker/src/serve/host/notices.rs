@@ -35,6 +35,8 @@ pub(crate) struct Notices {
     pub missing_output: BTreeMap<String, String>,
     /// Why views cannot be queried.
     pub unserved_views: Vec<String>,
+    /// How many current copies each worker's state has.
+    copies: Vec<u32>,
     /// By who waits.
     waits: BTreeMap<String, Wait>,
     /// The rows that sources have read, and when that last changed.
@@ -52,6 +54,12 @@ struct Wait {
 }
 
 impl Notices {
+    /// The operator must hear of a lost or repaired copy, although no pod has changed.
+    pub fn observe_copies(&mut self, copies: Vec<u32>) {
+        self.version += u64::from(copies != self.copies);
+        self.copies = copies;
+    }
+
     /// Decides whether the job stands still. Call it after [`Self::observe`]. That is never reported late.
     pub fn observe_rows(&mut self, now: Duration, rows_in: u64) {
         if rows_in != self.rows_in.0 {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tiderace_crds::admin::{StopMode, WorkerState};
+use tiderace_crds::admin::{PeerStatus, StopMode, WorkerState};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{Job, ViewFeed};
@@ -18,6 +18,7 @@ use super::{Clients, Host, POLL_INTERVAL, lock, now_ms};
 use crate::job::connectors::{self, Waits, gist};
 use crate::job::counters::without_state;
 use crate::job::{machine, pod_memory};
+use crate::serve::peers;
 use crate::serve::volume::exceptions::Refused;
 use crate::serving::ingest;
 
@@ -159,6 +160,10 @@ impl Events for Reporter<'_> {
                 self.run.opening = None;
                 host.change_state(&[WorkerState::Starting], WorkerState::Running);
             }
+        }
+        if self.group.copies().is_some() {
+            let workers = peers::cluster_status(self.group, 1).workers;
+            lock(&host.facts).notices.observe_copies(workers.iter().map(PeerStatus::copies).collect());
         }
         host.observe(job, &mut self.run.refused);
         let for_secrets = || lock(&host.facts).retry.as_mut()?.end_for_new_secrets(&connectors);

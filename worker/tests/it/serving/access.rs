@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{StartOrder, StatePolicy};
 
 use super::{Client, PATIENCE, Served, holds, send, until};
+use crate::workers::copies;
 use crate::workers::failover::{self, ON_S3};
 use crate::workers::pods::{HTTPS_PORT, Pods, SQL_PORT};
 use crate::{root, tiderace_with};
@@ -122,8 +123,12 @@ struct Deployed {
 }
 
 impl Deployed {
-    fn start(mut pods: Pods, sql: &str) -> Self {
-        pods.spec = json!({"storage": {"size": "1Gi"}, "serving": {"memory": "3Mi"}});
+    fn start(pods: Pods, sql: &str) -> Self {
+        Self::start_with_copies(pods, 1, sql)
+    }
+
+    fn start_with_copies(mut pods: Pods, copies: usize, sql: &str) -> Self {
+        pods.spec = json!({"storage": {"size": "1Gi", "copies": copies}, "serving": {"memory": "3Mi"}});
         std::fs::create_dir(pods.root().join("serving")).unwrap();
         write(&pods, "roles.json", &roles().to_string());
         let mut this = Self { tls: issue_certificate(&pods), pods };
@@ -295,5 +300,20 @@ fn only_the_worker_with_the_log_takes_over_from_others() {
     job.send_order();
     job.pods.kill(0);
     [0, 2].into_iter().for_each(|worker| job.pods.start(worker));
+    job.await_totals(READER, "ann|3|37.50");
+}
+
+#[test]
+fn with_copies_acknowledged_rows_outlive_the_volume_of_worker_0() {
+    let mut job = Deployed::start_with_copies(Pods::new(3), 2, &format!("SET 'checkpoint.interval' = '1 h'; {SHOP}"));
+    copies::await_copies(&job.pods, 0);
+    job.send_order();
+    job.send_order();
+    // No checkpoint has these orders until the standby has taken over.
+    failover::lose_with_volume(&mut job.pods, 0);
+    failover::await_takeover(&job.pods, 0);
+    job.pods.start(0);
+    job.await_totals(READER, "ann|2|25.00");
+    job.send_order();
     job.await_totals(READER, "ann|3|37.50");
 }

@@ -24,7 +24,7 @@ pub(crate) fn order(pods: &mut Pods, order: Value) {
     pods.environment.push(("TIDERACE_START".to_owned(), order.to_string()));
 }
 
-pub(super) fn lose_with_volume(pods: &mut Pods, worker: usize) {
+pub(crate) fn lose_with_volume(pods: &mut Pods, worker: usize) {
     pods.kill(worker);
     std::fs::remove_dir_all(pods.path(worker, "work")).unwrap();
 }

@@ -71,6 +71,17 @@ impl Run {
         until("a worker", || self.find_worker(ordinal).ok_or_else(|| self.read("stderr")))
     }
 
+    /// Whether worker 0 has its own state, and a copy of that of worker 2.
+    fn is_at_home(&self) -> bool {
+        let record = |seat: usize| {
+            let text =
+                std::fs::read_to_string(self.directory().join(format!("worker-1/copies/worker-{seat}/record.json"))).ok()?;
+            serde_json::from_str::<Value>(text.split_once('\n')?.1).ok().map(|stored| stored["record"].clone())
+        };
+        record(0).is_some_and(|own| own["holder"] == 0)
+            && record(2).is_some_and(|other| other["current"] == serde_json::json!([0, 2]))
+    }
+
     fn has_exited(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
     }
@@ -323,6 +334,47 @@ fn a_table_is_complete_after_a_worker_was_killed() {
     // The directory was named, so it stays, and has the tables.
     assert_eq!(Run::start(folder.path(), &sql(rate), &["--workers=2", "--checkpoint-dir=kept"]).succeed(), expected);
     Run::start(folder.path(), &sql(rate), &["--workers=2", "--checkpoint-dir=kept", "--changes"]).fail("TR-4002");
+}
+
+#[test]
+fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_paused() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = |rate: u32| {
+        format!(
+            "{FAST_CHECKPOINTS} CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '{rate}',
+               'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '14000');
+             SELECT id % 7 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 7;"
+        )
+    };
+    let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
+    let (kept, flags) = (folder.path().join("kept"), ["--workers=3", "--copies=2", "--checkpoint-dir=kept"]);
+    let version = |worker: usize| {
+        let stored = StoredCheckpoint::open(&kept.join(format!("worker-{worker}/checkpoints")));
+        stored.ok().flatten().map_or(0, |stored| stored.version())
+    };
+    // On a slow machine the job may finish too early. The test then starts over at a lower rate.
+    let was_taken_over = |rate: &u32| {
+        let _first_attempt = std::fs::remove_dir_all(&kept);
+        let mut run = Run::start(folder.path(), &sql(*rate), &flags);
+        until("a checkpoint", || holds(version(0) > 1, run.read("stderr")));
+        // The parent restarts it at once, so this may remove the folder under its successor.
+        run.kill_first_worker();
+        until("the folder to go", || std::fs::remove_dir_all(kept.join("worker-0")));
+        let lost = version(1);
+        until("worker 0 to run again", || {
+            holds(run.has_exited() || version(0) > lost + 1 && run.is_at_home(), run.read("stderr"))
+        });
+        run.find_worker(2).into_iter().for_each(|process| signal(process, Signal::STOP));
+        assert_eq!(run.succeed(), expected, "{}", run.read("stderr"));
+        run.read("stderr").contains("worker 0 takes over from worker 2")
+    };
+    let rate = [1000, 300, 100].into_iter().find(was_taken_over).unwrap();
+
+    // The state of worker 2 is back in its own folder.
+    assert_eq!(version(2), version(0));
+    assert_eq!(Run::start(folder.path(), &sql(rate), &["--workers=3", "--checkpoint-dir=kept"]).succeed(), expected);
+    assert!(!kept.join("worker-0/copies").exists());
+    Run::start(folder.path(), &sql(rate), &["--workers=2", "--copies=3"]).fail("TR-7002");
 }
 
 const ENDLESS: &str = "CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '1000'); SELECT id FROM t";

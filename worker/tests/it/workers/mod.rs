@@ -1,5 +1,6 @@
 //! One job on several real processes, which are killed, paused and stopped. Its output must equal that of one undisturbed process.
 
+pub(crate) mod copies;
 pub(crate) mod failover;
 mod hints;
 #[cfg(feature = "kafka")]

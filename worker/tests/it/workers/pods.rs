@@ -77,6 +77,11 @@ impl Pods {
         self.processes.resize_with(workers, || None);
     }
 
+    /// Forgets the last pods, which must not be running.
+    pub fn shrink(&mut self, workers: usize) {
+        assert!(self.processes.drain(workers..).all(|process| process.is_none()));
+    }
+
     pub fn root(&self) -> PathBuf {
         self.folder.path().to_owned()
     }

@@ -154,6 +154,8 @@ fn every_target_equals_the_batch_answer_after_kills() {
         ("--cores=1", Signal::KILL),
         ("--cores=1 --workers=2", Signal::KILL),
         ("--cores=1 --workers=3", Signal::KILL),
+        ("--cores=1 --workers=3 --copies=2", Signal::KILL),
+        ("--cores=1 --workers=3 --copies=2", Signal::KILL),
         ("--cores=1 --workers=3", Signal::TERM),
         ("--cores=2", Signal::TERM),
     ];
@@ -175,6 +177,10 @@ fn every_target_equals_the_batch_answer_after_kills() {
         await_targets(false);
         signal(run.0.id(), end);
         let status = until("the exit", || run.0.try_wait().unwrap().ok_or_else(notes));
+        if shape.contains("--copies") {
+            // With its undo logs, and for worker 0 its place in the slot.
+            until("a folder to go", || std::fs::remove_dir_all(folder.join(format!("state/worker-{}", round % 2))));
+        }
         if end == Signal::TERM {
             assert!(status.success(), "{}", notes());
             await_targets(true);

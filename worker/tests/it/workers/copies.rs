@@ -1,0 +1,158 @@
+//! Pods without a bucket, which keep copies of each other's state and lose their volumes.
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::failover::{await_all_at_home, await_takeover, lose_with_volume, order};
+use super::pods::Pods;
+use super::{JoinJob, holds, until};
+
+fn pods_with_copies(workers: usize) -> Pods {
+    let mut pods = Pods::new(workers);
+    pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
+    order(&mut pods, json!({"id": "first", "hasVolume": true}));
+    pods
+}
+
+/// Waits until each worker's state is on a second worker that answers, as `witness` sees it.
+#[track_caller]
+pub(crate) fn await_copies(pods: &Pods, witness: usize) {
+    let has_one_standby = |worker: &Value| worker["standbys"].as_array().is_some_and(|standbys| standbys.len() == 1);
+    pods.await_status(witness, |status| {
+        status["state"] == "Running" && status["cluster"]["workers"].as_array().is_some_and(|all| all.iter().all(has_one_standby))
+    });
+}
+
+/// Starts the next deploy epoch on `workers`, and removes the donors once it has a checkpoint.
+fn change(pods: &mut Pods, job: &mut JoinJob, workers: usize) {
+    let previous = pods.all().end;
+    pods.all().for_each(|worker| pods.kill(worker));
+    (pods.epoch, pods.donors) = (pods.epoch + 1, previous.saturating_sub(workers));
+    pods.resize(previous.max(workers));
+    let id = format!("change-{}", pods.epoch);
+    order(pods, json!({"id": id, "hasVolume": true, "previousWorkers": previous, "expectsState": true}));
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    pods.await_status(0, |status| {
+        status["startedFrom"]["isCommitted"] == true && status["checkpointsCompleted"].as_u64() > Some(0)
+    });
+    (workers..previous).for_each(|donor| pods.kill(donor));
+    pods.donors = 0;
+    pods.shrink(workers);
+}
+
+#[test]
+fn a_job_outlives_lost_volumes_and_changes_without_them() {
+    let mut pods = pods_with_copies(3);
+    let mut job = JoinJob::new(&pods.root());
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    await_copies(&pods, 0);
+
+    lose_with_volume(&mut pods, 0);
+    assert_eq!(await_takeover(&pods, 0), 1, "its standby takes over");
+    job.make_progress();
+    await_copies(&pods, 1);
+    pods.await_metric(1, "tiderace_copies", |copies| copies == 2.0);
+    pods.start(0);
+    await_all_at_home(&pods);
+    await_copies(&pods, 0);
+
+    // The change finds the volume of worker 1 outdated, and its state on a donor.
+    pods.signal(1, Signal::TERM);
+    assert_eq!(pods.exit(1), (0, String::new()));
+    assert_eq!(await_takeover(&pods, 1), 2);
+    job.make_progress();
+    change(&mut pods, &mut job, 2);
+    await_copies(&pods, 0);
+
+    lose_with_volume(&mut pods, 1);
+    pods.start(1);
+    job.make_progress();
+    job.await_all_rows();
+    pods.terminate_all();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn copies_come_and_go_with_the_manifest_and_fence_a_paused_worker() {
+    let mut pods = pods_with_copies(3);
+    let mut job = JoinJob::new(&pods.root());
+    let with_copies = std::mem::replace(&mut pods.spec, json!({"storage": {"size": "1Gi"}}));
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    assert!(!pods.path(0, "work/.copies").exists());
+
+    let without_copies = std::mem::replace(&mut pods.spec, with_copies);
+    change(&mut pods, &mut job, 4);
+    await_copies(&pods, 0);
+    pods.signal(1, Signal::STOP);
+    await_takeover(&pods, 1);
+    job.make_progress();
+    pods.signal(1, Signal::CONT);
+    await_all_at_home(&pods);
+    await_copies(&pods, 0);
+
+    pods.kill(0);
+    await_takeover(&pods, 0);
+    job.make_progress();
+    pods.spec = without_copies;
+    change(&mut pods, &mut job, 4);
+    until("the copies to be removed", || holds(pods.all().all(|worker| !pods.path(worker, "work/.copies").exists()), ()));
+    job.await_all_rows();
+    pods.terminate_all();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn a_job_that_has_lost_every_copy_of_a_state_does_not_start() {
+    let mut pods = pods_with_copies(3);
+    let mut job = JoinJob::new(&pods.root());
+    pods.set_job(&job.sql());
+    pods.start_all();
+    job.make_progress();
+    await_copies(&pods, 0);
+    pods.kill(2);
+    [0, 1].into_iter().for_each(|worker| lose_with_volume(&mut pods, worker));
+    pods.start_all();
+    let (code, message) = pods.exit(0);
+    assert!(
+        code == 3 && message.starts_with("TR-5003") && message.contains("no current copy of the state of worker 0"),
+        "{message}"
+    );
+}
+
+#[cfg(feature = "kafka")]
+#[test]
+fn every_order_is_counted_once_when_workers_with_copies_are_lost_or_come_back_as_zombies() {
+    let mut pods = pods_with_copies(3);
+    let mut orders = super::kafka::Orders::new(&pods.root());
+    pods.set_job(&orders.sql());
+    pods.start_all();
+    orders.make_progress();
+    for (round, lost) in [pods.leader(), 0, 1].into_iter().enumerate() {
+        await_all_at_home(&pods);
+        await_copies(&pods, 0);
+        orders.put_in_flight(&pods, lost);
+        let is_paused = round == 2;
+        if is_paused {
+            pods.signal(lost, Signal::STOP)
+        } else {
+            lose_with_volume(&mut pods, lost)
+        }
+        let host = await_takeover(&pods, lost);
+        orders.make_progress();
+        orders.put_in_flight(&pods, host);
+        if is_paused {
+            pods.signal(lost, Signal::CONT)
+        } else {
+            pods.start(lost)
+        }
+        orders.make_progress();
+    }
+    await_all_at_home(&pods);
+    pods.terminate_all();
+}
