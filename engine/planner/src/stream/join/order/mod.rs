@@ -18,6 +18,7 @@ use self::search::Search;
 use super::ttl;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic, Result};
+use crate::expr::references;
 use crate::expr::rule::Rewritten;
 use crate::normalize::join_order;
 use crate::settings::version::PlanRule;
@@ -86,7 +87,7 @@ impl<'a, 't> Orderer<'a, 't> {
             );
             Ok(TreeNodeRecursion::Continue)
         });
-        let done = if has_joins { self.visit(query.clone()) } else { Ok(Transformed::no(query.clone())) };
+        let done = if has_joins { self.visit(query.clone(), None) } else { Ok(Transformed::no(query.clone())) };
         let done = done.map_err(|e| self.builder.refuse(&e))?;
         if self.hinted < hints {
             return Err(not_movable());
@@ -94,13 +95,18 @@ impl<'a, 't> Orderer<'a, 't> {
         Ok(if done.transformed { done.data } else { query.clone() })
     }
 
-    fn visit(&mut self, plan: LogicalPlan) -> Rewritten {
+    /// `read`: the columns of `plan` that its reader needs, if not all.
+    fn visit(&mut self, plan: LogicalPlan, read: Option<&BTreeSet<usize>>) -> Rewritten {
         if !matches!(plan, LogicalPlan::Join(_)) || !region::is_part(&plan, &self.tables) {
-            return plan.map_children(|input| self.visit(input));
+            let read = match &plan {
+                LogicalPlan::Projection(projection) => references(projection.expr.iter(), projection.input.schema()).ok(),
+                _ => None,
+            };
+            return plan.map_children(|input| self.visit(input, read.as_ref()));
         }
         self.visit_inputs(plan)?.transform_data(|plan| {
             let ordered = match Region::of(&plan, &self.tables) {
-                Some(region) => self.order(&region, &plan).map_err(external)?,
+                Some(region) => self.order(&region, &plan, read).map_err(external)?,
                 None => None,
             };
             Ok(ordered.map_or(Transformed::no(plan), Transformed::yes))
@@ -109,12 +115,17 @@ impl<'a, 't> Orderer<'a, 't> {
 
     fn visit_inputs(&mut self, part: LogicalPlan) -> Rewritten {
         part.map_children(
-            |input| if region::is_part(&input, &self.tables) { self.visit_inputs(input) } else { self.visit(input) },
+            |input| if region::is_part(&input, &self.tables) { self.visit_inputs(input) } else { self.visit(input, None) },
         )
     }
 
     /// The region `written` in another order; `None` if it stays as it is.
-    fn order(&mut self, region: &Region<'_>, written: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    fn order(
+        &mut self,
+        region: &Region<'_>,
+        written: &LogicalPlan,
+        read: Option<&BTreeSet<usize>>,
+    ) -> Result<Option<LogicalPlan>> {
         let facts: Vec<Facts> = region.inputs.iter().map(|input| self.tables.facts(input)).collect();
         let names: Vec<String> = region.inputs.iter().zip(&facts).map(|(input, facts)| name_of(input, facts)).collect();
         let search = Search::new(region, &facts);
@@ -134,7 +145,12 @@ impl<'a, 't> Orderer<'a, 't> {
         let best = best.filter(|steps| !is_written_allowed || search.is_better(steps, &as_written));
         let best = best.filter(|steps| steps.iter().any(|step| !as_written.contains(step)));
         let best = best.filter(|_| !hinted.is_empty() || self.builder.uses(PlanRule::JoinOrder));
-        let ordered = best.as_ref().map(|steps| region.rebuild(steps, written.schema())).transpose();
+        // The written result also has the keys of its last join, which another order need not carry that far.
+        let needed = || {
+            let columns = written.schema().columns().into_iter().enumerate();
+            columns.filter(|(at, _)| read.is_none_or(|read| read.contains(at))).map(|(_, column)| column).collect()
+        };
+        let ordered = best.as_ref().map(|steps| region.rebuild(steps, needed())).transpose();
         let ordered = ordered.map_err(|e| self.builder.refuse(&e))?;
 
         let (steps, has_rule) = (best.unwrap_or(as_written), self.builder.version.has(PlanRule::JoinOrder));

@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::{
-    Column, DFSchema, DFSchemaRef, ExprSchema, JoinConstraint, NullEquality, Result, internal_datafusion_err,
-};
+use datafusion::common::{Column, DFSchema, ExprSchema, JoinConstraint, NullEquality, Result, internal_datafusion_err};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan, Projection};
 
 use super::facts::Tables;
 use super::{Inputs, Step};
+use crate::expr::clock;
 use crate::expr::fallible::is_partial;
-use crate::expr::{self, clock};
 use crate::optimize::join_condition::{Condition, equality};
 
 /// Whether `plan` is a join of a region, or only selects columns of one.
@@ -211,15 +209,15 @@ impl<'p> Region<'p> {
         steps.iter().map(of_step).collect()
     }
 
-    /// The joins in the order of `steps`, below a projection to `schema`.
-    pub(super) fn rebuild(&self, steps: &[Step], schema: &DFSchemaRef) -> Result<LogicalPlan> {
+    /// The joins in the order of `steps`, below a projection to `result`.
+    pub(super) fn rebuild(&self, steps: &[Step], result: Vec<Column>) -> Result<LogicalPlan> {
         let conditions = self.conditions(steps);
         let mut last_use: HashMap<Column, usize> = HashMap::new();
         for (at, (keys, rest)) in conditions.iter().enumerate() {
             let exprs = keys.iter().flat_map(|(left, right)| [left, right]).chain(rest);
             last_use.extend(exprs.flat_map(Expr::column_refs).map(|column| (column.clone(), at)));
         }
-        last_use.extend(schema.columns().into_iter().map(|column| (column, steps.len())));
+        last_use.extend(result.iter().map(|column| (column.clone(), steps.len())));
 
         let mut parts: BTreeMap<Inputs, Arc<LogicalPlan>> =
             self.inputs.iter().enumerate().map(|(at, input)| (1 << at, Arc::clone(input))).collect();
@@ -238,7 +236,7 @@ impl<'p> Region<'p> {
             parts.insert(left | right, Arc::new(LogicalPlan::Join(join)));
         }
         let (_, last) = parts.pop_first().ok_or_else(|| internal_datafusion_err!("a join order has no inputs"))?;
-        Projection::try_new_with_schema(expr::columns(schema), last, schema.clone()).map(LogicalPlan::Projection)
+        Projection::try_new(result.into_iter().map(Expr::Column).collect(), last).map(LogicalPlan::Projection)
     }
 }
 
