@@ -142,7 +142,7 @@ fn offering(fetch: u8, metadata: u8) -> Proxy {
     Proxy::changing(SHARED.port, move |response| {
         // Where the list of requests begins, and the size of an entry, in versions 0 and 3 of ApiVersions.
         for (first, size) in [(14, 6), (11, 7)] {
-            if (0..5).all(|key| response.get(first + key * size..first + key * size + 2) == Some(&[0, key as u8])) {
+            if (0..4).all(|key| response.get(first + key * size..first + key * size + 2) == Some(&[0, key as u8])) {
                 (response[first + size + 5], response[first + 3 * size + 5]) = (fetch, metadata);
             }
         }
