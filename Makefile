@@ -171,7 +171,7 @@ bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DU
 bench-cluster: setup ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/cluster "$(TIDERACE)" $(CLUSTER)
-	$(if $(CLUSTER),,worker/benches/failover "$(TIDERACE)")
+	$(if $(CLUSTER),,for kind in copies s3; do worker/benches/failover "$(TIDERACE)" $$kind; done)
 
 bench-state: setup ## Measure the cost of checkpoints, state larger than memory, restores and rescales (STATE="spill restore" selects)
 	cargo build --release --locked --bin tiderace
