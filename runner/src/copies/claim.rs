@@ -105,6 +105,8 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
         _ if survey.answers.get(&ordinal).is_some_and(|standing| standing.is_in_use) => return Err(Trouble::InUse),
         Finding::Unknown => return Ok(Plan::Wait(asking(seat, survey))),
         Finding::New => return as_it_is(),
+        // Some volume has kept a record of an earlier time with copies.
+        Finding::Forgotten if seat == ordinal && link.copies.has_unrecorded_state() => return as_it_is(),
         Finding::Forgotten => return lost("most volumes are empty, so it is unknown which copy is current"),
         Finding::Known(record) => record,
     };
@@ -151,6 +153,7 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
         return Err(Trouble::Peer(format!("that of worker {source} is damaged")));
     }
     theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
+    link.call(ordinal, Operation::Unstage, &[])?;
     let ours = link.list(ordinal, is_metadata_only)?;
     let mut batch = Batch { base: link.copies.standing(link.seat).position, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {

@@ -29,6 +29,10 @@ const ATTEMPTS_MAX: u32 = 50;
 /// An update that fails sooner is repeated once, as the standby may just have restarted.
 const QUICK_FAILURE: Duration = Duration::from_secs(1);
 
+/// How long a standby keeps logs and output that are gone here. If that is because the volume is being deleted, the process has
+/// noticed by then.
+pub(super) const REMOVAL_DELAY: Duration = Duration::from_secs(3);
+
 /// This process's right to run a seat on its files. Drop it only when no thread can write to them any more.
 #[derive(Debug)]
 pub(crate) struct Claim {
@@ -61,6 +65,10 @@ pub(super) struct State {
     /// Each with what it has, if that is known.
     pub standbys: BTreeMap<usize, Option<View>>,
     batches: u64,
+    /// Since when each file is gone that waits for [`REMOVAL_DELAY`].
+    gone: BTreeMap<String, Instant>,
+    /// When a standby was last added.
+    pub extended: Instant,
 }
 
 /// What a standby has.
@@ -98,7 +106,14 @@ impl Claim {
             generation: record.generation,
             layout,
             digests: Mutex::new(digests),
-            state: Mutex::new(Some(State { record, is_recorded: true, standbys, batches: 0 })),
+            state: Mutex::new(Some(State {
+                record,
+                is_recorded: true,
+                standbys,
+                batches: 0,
+                gone: BTreeMap::new(),
+                extended: Instant::now(),
+            })),
             returned: Condvar::new(),
             repairs: Mutex::default(),
             has_begun: false.into(),
@@ -168,14 +183,16 @@ impl Holder {
     pub fn view_of(&self, link: &Link<'_>, worker: usize, compares_logs: bool) -> Outcome<View> {
         let (listing, found) = (link.list(worker, false)?, self.scan()?);
         let compare = |(path, digest): (String, Digest)| {
-            let log = found.get(&path).filter(|file| compares_logs && Kind::of(&path) == Kind::Log && file.bytes == digest.bytes);
-            let inode = log.filter(|file| self.digest(&path, file).is_ok_and(|own| own == digest)).map(|file| file.inode);
+            let log = found.get(&path).filter(|file| Kind::of(&path) == Kind::Log && (compares_logs || file.is_sealed));
+            let inode = log
+                .filter(|file| file.bytes == digest.bytes && self.digest(&path, file).is_ok_and(|own| own == digest))
+                .map(|file| file.inode);
             (path, (digest, inode))
         };
         Ok(View { position: listing.position, files: listing.files.into_iter().map(compare).collect() })
     }
 
-    /// Stages the data files that a worker lacks, and returns their size. `pace` is told the size of each part.
+    /// Stages the data files and full segments that a worker lacks, and returns their size. `pace` is told the size of each part.
     pub fn stage_data(
         &self,
         link: &Link<'_>,
@@ -185,11 +202,11 @@ impl Holder {
     ) -> Outcome<u64> {
         let (mut upload, mut bytes) = (Upload::new(*link, worker), 0);
         let mut added = Staged::new();
-        for (path, file) in self.scan()?.into_iter().filter(|(path, _)| Kind::of(path) == Kind::Data) {
+        for (path, file) in self.scan()?.into_iter().filter(|(path, file)| Kind::of(path) == Kind::Data || file.is_sealed) {
             let is_staged = staged.get(&path).is_some_and(|(known, ..)| *known == file);
             match self
                 .has(view, &path, &file)
-                .and_then(|has| (!has && !is_staged).then(|| self.send(&mut upload, &path, pace)).transpose())
+                .and_then(|has| (!has && !is_staged).then(|| self.send(&mut upload, &path, &file, pace)).transpose())
             {
                 Ok(Some(sent)) => {
                     bytes += sent.2.bytes;
@@ -220,7 +237,7 @@ impl Holder {
         for (path, file) in found.iter().filter(|(path, _)| staged.is_some() || Kind::of(path) != Kind::Data) {
             if !self.has(view, path, file)? {
                 let earlier = staged.and_then(|staged| staged.get(path)).filter(|(known, ..)| known == file).cloned();
-                let (sent, number, digest) = earlier.map_or_else(|| self.send(&mut upload, path, &|_| {}), Ok)?;
+                let (sent, number, digest) = earlier.map_or_else(|| self.send(&mut upload, path, file, &|_| {}), Ok)?;
                 batch.puts.insert(path.clone(), (number, digest));
                 files.insert(path.clone(), (digest, Some(sent.inode)));
             }
@@ -228,6 +245,16 @@ impl Holder {
         if let Some(before) = before.filter(|_| may_remove.is_some_and(|may_remove| may_remove())) {
             batch.removals =
                 files.keys().filter(|path| !before.contains_key(*path) && !found.contains_key(*path)).cloned().collect();
+            // A copy that is made equal anew may have files of an unfinished batch, which must go at once.
+            if staged.is_none() {
+                let is_kept = |path: &String| {
+                    files.contains_key(path) || state.standbys.values().flatten().any(|other| other.files.contains_key(path))
+                };
+                state.gone.retain(|path, _| !found.contains_key(path) && is_kept(path));
+                let mut is_due =
+                    |path: &String| state.gone.entry(path.clone()).or_insert_with(Instant::now).elapsed() >= REMOVAL_DELAY;
+                batch.removals.retain(|path| !self.layout.is_irreplaceable(path) || is_due(path));
+            }
             batch.removals.iter().for_each(|path| _ = files.remove(path));
             lock(&self.digests).0.retain(|path, _| found.contains_key(path));
         }
@@ -373,13 +400,14 @@ impl Holder {
         Ok(digest)
     }
 
-    fn send(&self, upload: &mut Upload<'_>, path: &str, pace: &dyn Fn(usize)) -> Outcome<(Found, u64, Digest)> {
-        let (file, found) = self.open(path)?;
+    fn send(&self, upload: &mut Upload<'_>, path: &str, listed: &Found, pace: &dyn Fn(usize)) -> Outcome<(Found, u64, Digest)> {
+        let (file, opened) = self.open(path)?;
+        let found = Found { is_sealed: listed.is_sealed, ..opened };
         let (number, digest) = upload.add(found.bytes, |offset, bytes| {
             pace(bytes);
             self.read(&file, offset, bytes)
         })?;
-        let is_unchanged = file.metadata().is_ok_and(|now| Found::of(&now) == found);
+        let is_unchanged = file.metadata().is_ok_and(|now| Found::of(&now).stamp == found.stamp);
         let mut digests = lock(&self.digests);
         if is_unchanged && digests.get(path, &found).is_some_and(|known| known != digest) {
             return Err(Trouble::Peer(format!("{path} is damaged on worker {}", self.copies.settings.ordinal)));

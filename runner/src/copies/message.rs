@@ -92,6 +92,8 @@ pub(super) enum Operation {
         offset: u64,
         bytes: u64,
     },
+    /// Removes what an earlier attempt has staged.
+    Unstage,
     /// The copy is no longer needed.
     Discard,
 }

@@ -37,8 +37,9 @@ impl Copies {
         let Settings { ordinal: seat, workers, wanted, ref start, .. } = self.settings;
         let record = self.standing(seat).record;
         // The others forget a worker that a rescale has removed, and every record of a job that no longer keeps copies.
-        let is_done = record.as_ref().is_none_or(|record| record.start == *start && record.holder == seat);
-        if is_done && (wanted == 1 || seat >= workers && record.is_some()) {
+        let is_claimed = record.as_ref().is_some_and(|record| record.start == *start && record.holder == seat);
+        let may_have_copies = self.is_asked_for && transport.workers() > 1 && (wanted > 1 || !self.has_unrecorded_state());
+        if is_claimed && (wanted == 1 || seat >= workers) || record.is_none() && !may_have_copies {
             return Ok(());
         }
         let link = Link { copies: self, transport, seat, generation: 0, is_cancelled };

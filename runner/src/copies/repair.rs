@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::holder::{Holder, Staged};
+use super::holder::{Holder, REMOVAL_DELAY, Staged};
 use super::link::{Link, Outcome, Trouble};
 use super::message::{Operation, Place};
 use super::register::Survey;
@@ -99,6 +99,10 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
             return Ok(false);
         }
         let is_exact = state.standbys.len() == count;
+        // A new standby may have got its copy from a volume that was being deleted.
+        if !is_exact && state.extended.elapsed() < REMOVAL_DELAY {
+            return Ok(false);
+        }
         state.standbys.retain(|worker, _| chosen.contains(worker));
         state.is_recorded &= is_exact;
         holder.record(link, &mut state)?;
@@ -137,6 +141,7 @@ pub(super) fn choose(
 
 fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     let (began, mut staged, mut bytes) = (Instant::now(), Staged::new(), 0);
+    link.call(worker, Operation::Unstage, &[])?;
     let view = holder.view_of(link, worker, false)?;
     let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
     for _ in 0..PASSES_MAX {
@@ -156,7 +161,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     }
     // It gets every write from here on, even if the record takes a while.
     state.standbys.insert(worker, Some(view));
-    state.is_recorded = false;
+    (state.is_recorded, state.extended) = (false, Instant::now());
     holder.record(link, &mut state)?;
     let (seat, elapsed_ms) = (holder.seat, began.elapsed().as_millis() as u64);
     tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {seat}");

@@ -27,6 +27,7 @@ pub(super) struct Replica {
     folder: PathBuf,
     pub layout: Layout,
     index: Index,
+    has_staged: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -53,10 +54,11 @@ fn refused(error: io::Error) -> Error {
 
 impl Replica {
     pub fn open(folder: PathBuf, layout: Layout) -> io::Result<Self> {
-        let mut this = Self { index: read_checked(&folder, INDEX_FILE)?.unwrap_or_default(), folder, layout };
+        let mut this = Self { index: read_checked(&folder, INDEX_FILE)?.unwrap_or_default(), folder, layout, has_staged: false };
         if !this.index.changes.is_empty() {
             this.apply().and_then(|()| this.save())?;
         }
+        this.unstage();
         Ok(this)
     }
 
@@ -65,7 +67,7 @@ impl Replica {
     }
 
     pub fn has_files(&self) -> bool {
-        self.index.position.is_some() || !self.index.digests.0.is_empty()
+        self.index.position.is_some() || !self.index.digests.0.is_empty() || self.has_staged
     }
 
     pub fn digests(&self) -> &Digests {
@@ -91,12 +93,14 @@ impl Replica {
         if !self.folder.join(INDEX_FILE).try_exists()? {
             return Err(io::Error::other("its files were removed"));
         }
-        let found = self.layout.scan()?;
+        // An edit may have moved the checkpoint directory, and may be taken back.
+        let (found, mut known) = (self.layout.scan()?, self.index.digests.0.clone());
+        known.retain(|path, _| self.layout.includes(path));
         if !self.index.is_standby {
-            let is_emptied = found.is_empty() && !self.index.digests.0.is_empty();
+            let is_emptied = found.is_empty() && !known.is_empty();
             return if is_emptied { self.give_up(None) } else { Ok(()) };
         }
-        for (path, (stamp, digest)) in self.index.digests.0.clone() {
+        for (path, (stamp, digest)) in known {
             match found.get(&path) {
                 Some(file) if file.stamp == stamp || Kind::of(&path) == Kind::Log => {}
                 Some(file) if self.digest(&path).is_ok_and(|own| own == digest) => self.index.digests.insert(&path, file, digest),
@@ -159,7 +163,8 @@ impl Replica {
         Ok(content)
     }
 
-    pub fn stage(&self, generation: u64, chunks: &[Chunk], mut content: &[u8]) -> Result<(), Error> {
+    pub fn stage(&mut self, generation: u64, chunks: &[Chunk], mut content: &[u8]) -> Result<(), Error> {
+        self.has_staged = true;
         let folder = self.folder.join(STAGING_FOLDER);
         if !folder.is_dir() {
             create_directory(&folder).map_err(refused)?;
@@ -173,7 +178,7 @@ impl Replica {
             }
             if let Err(error) = file.write_all_at(part, chunk.offset) {
                 // The space is better used for this worker's own checkpoints.
-                let _stays = fs::remove_dir_all(&folder);
+                self.unstage();
                 return Err(refused(error));
             }
             if (chunk.offset + part.len() as u64) / UNSYNCED_BYTES_MAX > chunk.offset / UNSYNCED_BYTES_MAX {
@@ -216,9 +221,16 @@ impl Replica {
         self.index = Index { position: batch.position, is_standby: batch.position.is_some(), digests, changes };
         self.save().and_then(|()| self.apply()).map_err(Error::Fatal)?;
         if batch.clears_staged {
-            fs::read_dir(staging).into_iter().flatten().flatten().for_each(|unused| drop(fs::remove_file(unused.path())));
+            self.unstage();
         }
         Ok(())
+    }
+
+    /// Removes the staged files. One that stays only takes space.
+    pub fn unstage(&mut self) {
+        let staged = fs::read_dir(self.folder.join(STAGING_FOLDER)).into_iter().flatten().flatten();
+        staged.for_each(|unused| drop(fs::remove_file(unused.path())));
+        self.has_staged = false;
     }
 
     pub fn write_log(
@@ -239,7 +251,7 @@ impl Replica {
 
     /// Removes the copy. Never call it for the folder of this worker's own seat.
     pub fn discard(&mut self) -> io::Result<()> {
-        self.index = Index::default();
+        (self.index, self.has_staged) = (Index::default(), false);
         remove_file(&self.folder, INDEX_FILE)?;
         [&self.layout.root, &self.folder.join(STAGING_FOLDER)]
             .iter()

@@ -46,6 +46,8 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Copies {
     pub(super) settings: Settings,
+    /// The job asks for copies, even if it has too few workers for any.
+    pub(super) is_asked_for: bool,
     seats: Vec<Seat>,
     /// Numbers the files that this process stages anywhere.
     staged: AtomicU64,
@@ -73,6 +75,7 @@ struct Stored {
 impl Copies {
     /// Reads what the volume has. Creates nothing.
     pub fn open(mut settings: Settings) -> Result<Arc<Self>> {
+        let is_asked_for = settings.wanted > 1;
         settings.wanted = settings.wanted.clamp(1, settings.workers);
         let open = |seat: usize| {
             let folder = settings.folder.join(format!("worker-{seat}"));
@@ -83,7 +86,8 @@ impl Copies {
             Ok(Seat { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
         };
         let seats = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
-        let this = Self { settings, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
+        let this =
+            Self { settings, is_asked_for, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
         this.verify();
         this.failure().map_or(Ok(Arc::new(this)), Err)
     }
@@ -117,7 +121,7 @@ impl Copies {
 
     /// Whether the volume has anything of copies.
     pub(crate) fn is_used(&self) -> bool {
-        self.wanted() > 1 || self.settings.folder.exists()
+        self.is_asked_for || self.settings.folder.exists()
     }
 
     /// Notices files that are missing or changed.
@@ -164,6 +168,12 @@ impl Copies {
 
     pub(super) fn standing(&self, seat: usize) -> Standing {
         lock(&self.seats[seat].standing).clone()
+    }
+
+    /// Whether this worker's own state is from a time without copies.
+    pub(super) fn has_unrecorded_state(&self) -> bool {
+        let Standing { record, has_files, .. } = self.standing(self.settings.ordinal);
+        record.is_none() && !has_files && self.settings.layout.scan().is_ok_and(|files| !files.is_empty())
     }
 
     pub(super) fn next_staged(&self) -> u64 {
@@ -254,6 +264,10 @@ impl Copies {
                 batch.iter().try_for_each(|batch| replica.commit(generation, batch))
             }
             Operation::WriteLog { base, path, offset, bytes } => replica.write_log(*base, path, (*offset, *bytes), content),
+            Operation::Unstage => {
+                replica.unstage();
+                Ok(())
+            }
             Operation::Discard if at != self.settings.ordinal => replica.discard().map_err(Error::Fatal),
             Operation::Discard | Operation::Read | Operation::Write { .. } | Operation::Fetch { .. } => Ok(()),
         };

@@ -290,6 +290,33 @@ fn files_leave_a_copy_only_while_the_volume_is_whole() {
     assert!(job.read(1, 0, TABLES).is_some());
     copy(&claim, CopyScope::Commit(&|| true)).unwrap();
     assert!(job.read(1, 0, TABLES).is_none());
+
+    fs::remove_file(job.file(0, 0, LOG)).unwrap();
+    let began = Instant::now();
+    assert!(eventually(|| copy(&claim, CopyScope::Commit(&|| true)).is_ok() && job.read(1, 0, LOG).is_none()));
+    assert!(began.elapsed() >= super::holder::REMOVAL_DELAY);
+}
+
+#[test]
+fn an_edit_of_the_checkpoint_directory_can_be_taken_back() {
+    let (job, claim) = Job::running(3, 2);
+    drop(claim);
+    for worker in [0, 1] {
+        let layout = Layout::of_pod(&job.volume(worker), Path::new("elsewhere"), ".other");
+        Copies::open(Settings { layout, ..job.copies(worker).settings.clone() }).unwrap();
+        job.restart(worker);
+        assert!(job.copies(worker).standing(0).position.is_some());
+    }
+}
+
+#[test]
+fn a_record_that_is_left_from_an_earlier_time_with_copies_refuses_no_start() {
+    let (mut job, claim) = Job::running(3, 2);
+    drop(claim);
+    [0, 1].into_iter().for_each(|worker| fs::remove_dir_all(job.volume(worker).join(".copies")).unwrap());
+    job.deploy(3, 2, 3);
+    job.recover(0, false).unwrap();
+    assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"first");
 }
 
 #[test]

@@ -14,8 +14,9 @@ use twox_hash::XxHash3_64;
 /// Files up to this size are compared by content, as one may be replaced twice within a tick of the file system's clock.
 const SMALL_BYTES_MAX: u64 = 8 << 10;
 const BUFFER_BYTES: u64 = 1 << 20;
-/// The only hidden file that is not scratch.
-const REVISIONS_MARKER: &str = ".revisions";
+/// The files beside the folders of revisions. All other hidden files are scratch.
+const MARKERS: [&str; 2] = [".revisions", "checkpoints-owner.json"];
+const SEGMENT_ENDING: &str = ".seg";
 
 /// Where a worker's state is on its volume.
 #[derive(Clone, Debug)]
@@ -52,6 +53,8 @@ pub(super) struct Found {
     pub inode: u64,
     /// Changes with the file.
     pub stamp: String,
+    /// It is a segment of a log that a later one follows, so it no longer changes.
+    pub is_sealed: bool,
 }
 
 /// The digests that were computed so far, each with the stamp that its file had.
@@ -73,6 +76,11 @@ impl Layout {
         Self { root, ..self.clone() }
     }
 
+    /// Whether a file has input or output that nothing else can bring back.
+    pub(super) fn is_irreplaceable(&self, path: &str) -> bool {
+        Kind::of(path) == Kind::Log || path.ends_with(".out") || self.logs.as_ref().is_some_and(|logs| path.starts_with(logs))
+    }
+
     pub(super) fn has_logs(&self) -> bool {
         self.logs.is_some()
     }
@@ -87,7 +95,7 @@ impl Layout {
         }
         let Some(rest) = path.strip_prefix(&self.checkpoints) else { return false };
         let is_revision = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-        rest == REVISIONS_MARKER || is_plain(rest) && (self.logs.is_none() || rest.split('/').next().is_some_and(is_revision))
+        MARKERS.contains(&rest) || is_plain(rest) && (self.logs.is_none() || rest.split('/').next().is_some_and(is_revision))
     }
 
     /// The path of a file that is copied, relative to the root.
@@ -111,6 +119,11 @@ impl Layout {
                 }
             }
         }
+        let mut later = None;
+        for (path, file) in files.iter_mut().rev().filter(|(path, _)| path.ends_with(SEGMENT_ENDING)) {
+            let folder = path.rsplit_once('/').map(|(folder, _)| folder);
+            file.is_sealed = std::mem::replace(&mut later, folder) == folder;
+        }
         Ok(files)
     }
 }
@@ -118,7 +131,7 @@ impl Layout {
 impl Kind {
     pub fn of(path: &str) -> Self {
         let folder = path.rsplit('/').nth(1).unwrap_or_default();
-        if folder == "undo" || path.ends_with(".seg") {
+        if folder == "undo" || path.ends_with(SEGMENT_ENDING) {
             Self::Log
         } else if folder.starts_with("core-") || path.ends_with(".out") {
             Self::Data
@@ -146,7 +159,7 @@ impl Found {
     pub fn of(file: &Metadata) -> Self {
         let numbers = [file.ino(), file.len(), file.mtime() as u64, file.mtime_nsec() as u64];
         let stamp = format!("{:016x}", XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()));
-        Self { bytes: file.len(), inode: file.ino(), stamp }
+        Self { bytes: file.len(), inode: file.ino(), stamp, is_sealed: false }
     }
 }
 
@@ -155,14 +168,15 @@ impl Digests {
     pub fn get(&self, path: &str, found: &Found) -> Option<Digest> {
         let is_reliable = match Kind::of(path) {
             Kind::Data => true,
-            Kind::Log => false,
+            Kind::Log => found.is_sealed,
             Kind::Metadata => found.bytes > SMALL_BYTES_MAX,
         };
         self.0.get(path).filter(|(stamp, _)| is_reliable && *stamp == found.stamp).map(|(_, digest)| *digest)
     }
 
     pub fn insert(&mut self, path: &str, found: &Found, digest: Digest) {
-        self.0.insert(path.to_owned(), (found.stamp.clone(), digest));
+        let may_change_unseen = Kind::of(path) == Kind::Log && !found.is_sealed;
+        self.0.insert(path.to_owned(), (if may_change_unseen { String::new() } else { found.stamp.clone() }, digest));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Looks after the copies on this worker's volume while the process takes part in its job.
 
+use std::cell::Cell;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,14 @@ pub(super) fn run(group: &Group, copies: &Copies, end: &Receiver<()>) {
         }
         copies.verify();
         if scrubbed.elapsed() >= SCRUB_INTERVAL {
-            copies.scrub(&pause);
+            let verified = Cell::new(Instant::now());
+            copies.scrub(&|time| {
+                if verified.get().elapsed() >= VERIFY_INTERVAL {
+                    copies.verify();
+                    verified.set(Instant::now());
+                }
+                pause(time)
+            });
             scrubbed = Instant::now();
         }
     }

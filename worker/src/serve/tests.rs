@@ -183,7 +183,7 @@ impl Worker {
         let planned =
             Planned { plan_hash: "sha256:x".to_owned(), cores: 1, budget_bytes: 1 << 24, kept, checkpoint_interval: None };
         let config = tiderace_cluster::Config::new("uid", 3, group::build(), self.folder.path().join("raft"));
-        let (host, group) = (self.host.clone(), Arc::new(Group::start(config).unwrap()));
+        let (host, group) = (self.host.clone(), Arc::new(Group::start(config, None).unwrap()));
         host.set_planned(planned);
         host.set_group(group.clone());
         std::thread::spawn(move || {
@@ -192,7 +192,7 @@ impl Worker {
                 on_start(&host);
                 Ok(None)
             };
-            let (plan_hash, again) = ("sha256:x", || panic!("the run was interrupted"));
+            let (plan_hash, again) = ("sha256:x", |_| panic!("the run was interrupted"));
             let member =
                 Member { group: &group, plan: &again, plan_hash, expects_checkpoint: false, job_uid: None, failover: None };
             let mut reporter = Reporter::new(&host, &group, &|| Ok(()), &starting);
