@@ -117,6 +117,17 @@ impl Group {
         self.copies.as_ref().filter(|copies| copies.wanted() > 1)
     }
 
+    /// What a user should know of a worker that this process runs: that it was taken over, and that it has too few copies.
+    pub fn warnings(&self, worker: usize) -> Vec<String> {
+        let moved = (worker != self.ordinal).then(|| format!("worker {} does the work of worker {worker}", self.ordinal));
+        let counts = self.copies().map(|copies| (copies.standbys(worker).len() + 1, copies.wanted()));
+        let short = counts.filter(|(count, wanted)| count < wanted);
+        moved
+            .into_iter()
+            .chain(short.map(|(count, wanted)| format!("the state of worker {worker} has {count} of {wanted} copies")))
+            .collect()
+    }
+
     fn failure_of_copies(&self) -> Option<Diagnostic> {
         self.copies()?.failure()
     }

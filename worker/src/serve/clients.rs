@@ -95,7 +95,10 @@ impl Clients {
         let raft = host.group().map(|group| group.status());
         let of_worker = |(worker, watched): (&usize, &Watched)| match watched {
             Watched::Run(job) => {
-                Some(serving::sample(*worker, Some(&*job.upgrade()?), raft.as_ref().filter(|_| *worker == self.ordinal)))
+                let mut sample =
+                    serving::sample(*worker, Some(&*job.upgrade()?), raft.as_ref().filter(|_| *worker == self.ordinal));
+                sample.warnings.extend(host.group().into_iter().flat_map(|group| group.warnings(*worker)));
+                Some(sample)
             }
             Watched::Finished(sample) => Some(Sample::clone(sample)),
         };

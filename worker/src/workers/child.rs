@@ -295,7 +295,8 @@ impl Reporter {
     /// Sends the console's sample, and the connectors' log.
     fn report_news(&mut self, job: &Job) {
         if self.child.assignment.listen.is_some() && self.run.sampler.is_due(job) {
-            let sample = serving::sample(self.ordinal, Some(job), self.is_own().then(|| self.group.status()).as_ref());
+            let mut sample = serving::sample(self.ordinal, Some(job), self.is_own().then(|| self.group.status()).as_ref());
+            sample.warnings.extend(self.group.warnings(self.ordinal));
             self.report(Report::Sample(serving::redacted(sample, |text| self.secrets.redact(text))));
         }
         self.events.iter().flat_map(Events::take).for_each(|note| self.child.report(&Report::Note(note)));
@@ -306,6 +307,7 @@ impl Reporter {
         let progress = job.progress();
         let mut counts = Counts::of(job, &progress);
         counts.checkpoint = self.group.state().complete;
+        counts.warnings.extend(self.group.warnings(self.ordinal));
         counts.is_complete = plan.has_reached_limits(&progress);
         counts.is_abandoned = plan.graph.is_abandoned();
         self.report(Report::Progress(counts));

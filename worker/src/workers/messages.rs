@@ -134,7 +134,8 @@ pub(super) struct Counts {
     cores: Vec<CoreCounts>,
     /// Records that sources have yet to read, by name.
     pub behind: BTreeMap<String, u64>,
-    pub silences: Vec<String>,
+    /// For `tiderace top`: silent sources, takeovers and missing copies.
+    pub warnings: Vec<String>,
     pub sent_rows: u64,
     pub sent_bytes: u64,
     /// The version of the newest complete checkpoint; 0 if there is none.
@@ -197,7 +198,7 @@ impl Counts {
             nodes: progress.nodes.iter().map(node).collect(),
             cores: progress.cores.iter().map(core).collect(),
             behind: of_sources.filter_map(|(_, name, status)| Some((name, status.behind?))).collect(),
-            silences: job.silent_sources().iter().map(silence_text).collect(),
+            warnings: job.silent_sources().iter().map(silence_text).collect(),
             sent_rows: network.sent_rows,
             sent_bytes: network.sent_bytes,
             is_open: job.is_open(),

@@ -293,8 +293,8 @@ impl<'a> Launch<'a> {
         let totals = Totals::of(&self.plan.graph);
         let mut screen = Screen::new(console, &self.plan.graph, &totals.observe(&workers.progress(), &[]));
         let sample = |workers: &Supervisor| {
-            let silences = workers.counts().flat_map(|counts| counts.silences.clone()).collect();
-            Sample::new(&self.file.name, &workers.progress(), Some(workers.checkpoint.saturating_sub(resumed)), silences)
+            let warnings = workers.counts().flat_map(|counts| counts.warnings.clone()).collect();
+            Sample::new(&self.file.name, &workers.progress(), Some(workers.checkpoint.saturating_sub(resumed)), warnings)
         };
         // The job runs even if the socket can't be opened.
         let socket = Socket::open().ok().map(|socket| socket.with_directory(Some(&directory.path)));

@@ -316,4 +316,12 @@ fn with_copies_acknowledged_rows_outlive_the_volume_of_worker_0() {
     job.await_totals(READER, "ann|2|25.00");
     job.send_order();
     job.await_totals(READER, "ann|3|37.50");
+
+    job.pods.await_state("Running");
+    copies::await_copies(&job.pods, 0);
+    job.pods.kill(1);
+    until("the console to name the takeover", || {
+        let status = job.https(WRITER, STATUS, "").1;
+        holds(status.contains("worker 2 does the work of worker 1"), status)
+    });
 }
