@@ -68,6 +68,13 @@ fn a_delete_that_could_make_a_result_wrong_is_still_found() {
     assert_eq!(after_an_insert(row(2, "open", 5)), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(json!({ "id": 1 })), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(row(2, "closed", 5)), Ok(()));
+    let computed = TABLE.replace("v BIGINT", "v BIGINT, s AS concat(state, '')");
+    for (sql, delete) in [
+        (format!("{computed} SELECT count(*) FROM t WHERE s = 'open'"), json!({ "id": 1 })),
+        (format!("{TABLE} SELECT count(*) FROM t WHERE state = 'open' OR v > 100"), json!({ "id": 1, "v": 5 })),
+    ] {
+        assert_eq!(checked_rows(&sql, &[(row(1, "open", 5), 1), (delete, -1)]), Err(Code::NegativeWeight), "{sql}");
+    }
     let failing = format!("{TABLE} SELECT count(*) FROM t WHERE 10 / v > 1");
     assert!(checked_rows(&failing, &[(row(1, "open", 0), 1)]).is_err());
 }

@@ -83,6 +83,7 @@ fn joins_whose_rows_or_errors_depend_on_their_place_stay_there() {
     for sql in [
         interval.as_str(),
         "SELECT count(*) FROM b JOIN s ON b.country = s.country JOIN x ON x.buyer = b.id AND x.seller = s.id / s.country",
+        "SELECT count(*) FROM b JOIN s ON b.country = s.country JOIN x ON x.buyer = b.id AND x.seller = s.id AND x.seller * b.country > 0",
         "SELECT count(*) FROM b LEFT JOIN s ON b.country = s.country JOIN x ON x.buyer = b.id",
     ] {
         let earlier = Planner::new().version(PlanVersion::new(2).unwrap()).plan(&on_files(sql)).unwrap();
@@ -140,7 +141,7 @@ fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
         let forms = [
             format!("{a} = {b}"),
             format!("{a} <= {b}"),
-            format!("{a} + {b} = {c}"),
+            format!("({a} = {b} OR {b} = {c})"),
             format!("{a} = 1"),
             format!("({a} > 1 OR {b} IS NULL)"),
         ];

@@ -147,8 +147,8 @@ impl Condition {
     fn new(expr: &Expr, table: &PlannedTable, source: &Stream) -> Option<Self> {
         let columns: BTreeSet<usize> =
             expr.column_refs().iter().map(|column| table.schema.index_of(&column.name).ok()).collect::<Option<_>>()?;
-        // A computed column that is never NULL would hide that a delete lacks its values.
-        let hides_nulls = |at: usize| table.computed[at].is_some() && !table.schema.field(at).is_nullable();
+        // A computed column may hide that a delete lacks its values.
+        let hides_nulls = |at: usize| table.computed[at].is_some();
         let is_user_call = |part: &Expr| Ok(matches!(part, Expr::ScalarFunction(call) if UserCall::of(&call.func).is_some()));
         let is_repeatable = !expr.is_volatile() && !clock::needs_time(expr) && !expr.exists(is_user_call).unwrap_or(true);
         (is_repeatable && !columns.iter().any(|at| varies(table, *at) || hides_nulls(*at))).then(|| Self {
@@ -159,7 +159,7 @@ impl Condition {
         })
     }
 
-    /// Also true for the rows that are an error: those for which it fails, and deletes that have nothing but their key.
+    /// Also true for the rows that are an error: those for which it fails, and deletes that lack a value that it reads.
     fn lenient(&self, table: &PlannedTable) -> Expr {
         let is_unmarked = self.can_fail && Mark::of(&self.expr) != Some(Mark::TrueIfError);
         let own = if is_unmarked { Mark::TrueIfError.on(self.expr.clone()) } else { self.expr.clone() };
@@ -167,7 +167,7 @@ impl Condition {
             !table.def.primary_key.contains(at) && !matches!(table.def.columns[**at].source, ColumnSource::Metadata { .. })
         };
         let nulls = self.columns.iter().filter(is_value).map(|at| named(table.schema.field(*at).name()).is_null());
-        conjunction(nulls).filter(|nulls| *nulls != own).into_iter().fold(own, Expr::or)
+        disjunction(nulls).filter(|nulls| *nulls != own).into_iter().fold(own, Expr::or)
     }
 }
 

@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan,
 use super::facts::Tables;
 use super::{Inputs, Step};
 use crate::expr::clock;
-use crate::expr::fallible::is_partial;
+use crate::expr::fallible::can_fail;
 use crate::optimize::join_condition::{Condition, equality};
 
 /// Whether `plan` is a join of a region, or only selects columns of one.
@@ -36,7 +36,7 @@ fn is_movable(join: &Join, tables: &Tables<'_>) -> bool {
     join.join_type == JoinType::Inner
         && join.null_equality == NullEquality::NullEqualsNothing
         // In another order, a condition is computed for other rows.
-        && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || is_partial(expr, &join.schema))
+        && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || can_fail(expr, &join.schema))
         // A join without a key limits the rows of its sides.
         && Condition::of(join).is_ok_and(|condition| !condition.null_safe.is_empty())
         && ![&join.left, &join.right].into_iter().any(compares_time)
