@@ -97,6 +97,7 @@ const SUMMARY: &str = "\
   - [Compiled expressions](design/compiled-expressions.md)
   - [Runtime](design/runtime.md)
   - [Several workers](design/cluster.md)
+  - [Copies on other workers](design/copies.md)
   - [Aggregation](design/aggregation.md)
   - [Windows](design/windows.md)
   - [Joins](design/joins.md)
