@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ pub(crate) struct Context {
     pub failover_timeout: Option<Duration>,
     pub fault_timeout: Option<Duration>,
     pub copies: Option<Arc<dyn CopyStore>>,
-    /// See [`Config::is_start_committed`](crate::Config::is_start_committed).
-    pub was_start_committed: bool,
+    /// See [`Config::is_start_committed`](crate::Config::is_start_committed). Also set when a peer says so.
+    pub was_start_committed: AtomicBool,
     pub readiness: Mutex<Readiness>,
     /// See [`Node::hand_over`](crate::Node::hand_over).
     pub is_leaving: AtomicBool,
@@ -75,7 +75,8 @@ impl Context {
     /// Whether the job has failover, and a checkpoint since its start, in this group or an earlier one.
     pub fn is_start_committed(&self) -> bool {
         let is_partial = || self.group.get().is_some_and(|group| group.volumes.contains(&Group::ABSENT));
-        self.failover_timeout.is_some() && (self.was_start_committed || self.log.state().has_checkpointed || is_partial())
+        let was_committed = self.was_start_committed.load(Ordering::Relaxed);
+        self.failover_timeout.is_some() && (was_committed || self.log.state().has_checkpointed || is_partial())
     }
 
     pub fn report(&self) -> Report {

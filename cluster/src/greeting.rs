@@ -64,6 +64,8 @@ pub(crate) struct Greeting {
     has_lost_state: bool,
     pub readiness: Readiness,
     is_leaving: bool,
+    /// A worker with an empty volume can't tell by itself, and may lead a new group before that has a checkpoint.
+    is_start_committed: bool,
     pub report: Report,
     /// See [`Status::excluded`](crate::Status::excluded). Only the leader's counts.
     excluded: Vec<(usize, Fault)>,
@@ -113,6 +115,7 @@ fn greeting(context: &Context) -> Greeting {
         has_lost_state: matches!(context.failure.get(), Some(Error::StateLost(_))),
         readiness: *lock(&context.readiness),
         is_leaving: context.is_leaving.load(Ordering::Relaxed),
+        is_start_committed: context.is_start_committed(),
         report,
         excluded,
     }
@@ -157,6 +160,7 @@ fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Resul
 }
 
 fn record(context: &Context, peer: &Peer, greeting: &Greeting) {
+    context.was_start_committed.fetch_or(greeting.is_start_committed, Ordering::Relaxed);
     let mut status = lock(&context.status);
     if status.leader == Some(peer.ordinal) {
         status.excluded.clone_from(&greeting.excluded);

@@ -261,7 +261,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         fault_timeout: config.fault_timeout,
         copies: config.copies,
         is_leaving: false.into(),
-        was_start_committed: config.is_start_committed,
+        was_start_committed: config.is_start_committed.into(),
         readiness: Mutex::default(),
         health: Mutex::default(),
         snapshot_entries: config.snapshot_entries,

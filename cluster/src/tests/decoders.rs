@@ -86,6 +86,7 @@ fn greetings() {
     let valid = br#"{"identity":{"job":"orders","epoch":1,"build":"1.0","workers":2,"ordinal":1},"body":{"greeting":{"process":
         {"volume":1,"incarnation":2,"nonce":3},"group":"ab","address":null,"progress":{"term":1,"entries":2},
         "runs_raft":true,"has_lost_state":false,"readiness":"Starting","excluded":[],
+        "is_leaving":false,"is_start_committed":false,
         "report":{"health":{"fault":null,"waits_for_connector":false},"unreachable":[]}},
         "group":{"id":"ab","volumes":[4,1]},"complete":3,"your_progress":{"term":1,"entries":2}}}"#;
     assert_eq!(greeting::decode::<Answer>(&identity, valid).unwrap().1.complete, 3);

@@ -47,6 +47,19 @@ fn emptied_volumes_get_a_new_group_once_all_workers_answer() {
 }
 
 #[test]
+fn a_new_group_takes_over_before_its_first_checkpoint_whoever_leads_it() {
+    let mut job = Job::with_failover(3);
+    job.run(1);
+    job.stop(0);
+    fs::remove_dir_all(job.directory(0)).unwrap();
+    job.start(0);
+    assert!(!job.await_holders(&[0, 1, 2]).has_checkpointed);
+    assert!((0..3).all(|worker| job.node(worker).context.is_start_committed()));
+    job.stop(2);
+    job.await_holders(&[0, 1, 1]);
+}
+
+#[test]
 fn two_workers_of_three_form_a_group_although_one_has_lost_its_log() {
     let mut job = Job::with_failover(3);
     job.run(1);
