@@ -71,14 +71,15 @@ impl Run {
         until("a worker", || self.find_worker(ordinal).ok_or_else(|| self.read("stderr")))
     }
 
-    /// Whether worker 0 has its own state, and a copy of that of worker 2.
+    /// Whether worker 0 has its own state, a copy of that of worker 2, and the records without which it has no vote.
     fn is_at_home(&self) -> bool {
         let record = |seat: usize| {
             let text =
-                std::fs::read_to_string(self.directory().join(format!("worker-1/copies/worker-{seat}/record.json"))).ok()?;
+                std::fs::read_to_string(self.directory().join(format!("worker-0/copies/worker-{seat}/record.json"))).ok()?;
             serde_json::from_str::<Value>(text.split_once('\n')?.1).ok().map(|stored| stored["record"].clone())
         };
         record(0).is_some_and(|own| own["holder"] == 0)
+            && record(1).is_some_and(|other| other["holder"] == 1)
             && record(2).is_some_and(|other| other["current"] == serde_json::json!([0, 2]))
     }
 
@@ -364,6 +365,8 @@ fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_
         until("worker 0 to run again", || {
             holds(run.has_exited() || version(0) > lost + 1 && run.is_at_home(), run.read("stderr"))
         });
+        let home = version(0);
+        until("a checkpoint at home", || holds(run.has_exited() || version(0) > home + 1, run.read("stderr")));
         run.find_worker(2).into_iter().for_each(|process| signal(process, Signal::STOP));
         assert_eq!(run.succeed(), expected, "{}", run.read("stderr"));
         run.read("stderr").contains("worker 0 takes over from worker 2")
