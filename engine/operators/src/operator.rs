@@ -10,7 +10,7 @@ use crate::connect::Rejected;
 use crate::error::Result;
 use crate::error::record::{ended_by, with_values, without_values};
 use crate::expiry::{convert_without_ttl, fit_without_ttl, removed_ttl};
-use crate::ids::{CoreId, Epoch};
+use crate::ids::{CoreId, Epoch, NodeId};
 use crate::state::edit::not_convertible;
 use crate::state::migrate::{deal_by_vnode, no_snapshot};
 use crate::state::{Fit, InputEdit, Redistribution, StatePart, StoredState, Tables};
@@ -103,6 +103,19 @@ pub trait Operator: Send {
 
     /// Whether [`Progress::Waiting`] means waiting for a background thread that unparks the core, so that the core may sleep.
     fn is_woken(&self) -> bool {
+        false
+    }
+
+    /// The index whose tables it reads, and whether it must see that index's changes of the current epoch. The core lets only one
+    /// of the two work on an epoch at a time.
+    #[doc(hidden)]
+    fn looked_up_index(&self) -> Option<(NodeId, bool)> {
+        None
+    }
+
+    /// Whether it is an index that changes only at marks, so that it can take rows while it is being read.
+    #[doc(hidden)]
+    fn defers_changes(&self) -> bool {
         false
     }
 

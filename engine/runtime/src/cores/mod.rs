@@ -14,6 +14,7 @@ mod cut;
 pub(crate) mod early_epochs;
 pub mod env;
 pub(crate) mod fan_out;
+mod index_order;
 pub(crate) mod netting;
 mod open;
 mod pause;
@@ -36,6 +37,7 @@ use self::backfill::BackfillReader;
 use self::early_epochs::EarlyEpochs;
 use self::env::Env;
 use self::fan_out::FanOut;
+use self::index_order::IndexOrder;
 pub(crate) use self::open::{CorePlan, LoadedCore, make_operators};
 use self::pause::Pause;
 use self::sink::SinkStage;
@@ -118,6 +120,7 @@ struct Node {
     /// When it began to wait for state, µs.
     waits_since_us: Option<i64>,
     pause: Pause,
+    order: IndexOrder,
     /// It has completed the last mark.
     done: bool,
     /// This node or a downstream one buffers data until event time advances.
@@ -279,6 +282,9 @@ impl Core {
     }
 
     fn has_room(&mut self, at: usize) -> bool {
+        if self.waits_for_index(at) {
+            return false;
+        }
         let has_room = match &mut self.nodes[at].stage {
             Stage::Sink(sink) => sink.has_room(),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
@@ -385,7 +391,7 @@ impl Core {
         })?;
         let node = &mut self.nodes[at];
         // A stateless node's output per row is bounded by the row or by the query.
-        if matches!(&node.stage, Stage::Operator(operator) if operator.tables().is_some()) {
+        if matches!(&node.stage, Stage::Operator(it) if it.tables().is_some() || it.looked_up_index().is_some()) {
             node.fan_out.note(node.rows_out, &self.control.multiplying);
         }
         if progress != Progress::Done {

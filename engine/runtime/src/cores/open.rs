@@ -9,6 +9,7 @@ use super::backfill::BackfillReader;
 use super::early_epochs::{EarlyEpochs, EpochAgreement};
 use super::env::EnvFactory;
 use super::fan_out::FanOut;
+use super::index_order::{IndexOrder, order_index_users};
 use super::pause::Pause;
 use super::sink::SinkStage;
 use super::source::{Pace, Reading, Resume, SourceStage};
@@ -154,6 +155,7 @@ impl Core {
                 backfill: BackfillReader::open(saved.map_or(&[], |saved| &saved.backfills))?,
                 waits_since_us: None,
                 pause: Pause::default(),
+                order: IndexOrder::default(),
                 done: false,
                 waits_for_time: false,
                 fan_out: FanOut::default(),
@@ -164,6 +166,7 @@ impl Core {
                 state_bytes: state.shard.used_bytes() as i64 - used as i64,
             });
         }
+        order_index_users(&mut nodes);
         if let Some((folder, bytes_max)) = state.epoch_buffer_limit() {
             let sinks =
                 nodes.iter_mut().filter_map(|node| if let Stage::Sink(sink) = &mut node.stage { sink.netting() } else { None });
