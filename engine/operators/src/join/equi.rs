@@ -356,7 +356,7 @@ impl Operator for EquiJoin {
 
 /// How many rows are taken from the front of a batch: `most`, or fewer if they are long. Views of one string may be gigabytes
 /// when encoded.
-fn front_rows(batch: &DeltaBatch, most: usize) -> usize {
+pub(super) fn front_rows(batch: &DeltaBatch, most: usize) -> usize {
     let count = batch.num_rows().min(most);
     let bytes: usize = batch.rows.columns().iter().map(|column| crate::batch::values_bytes(column, 0, count)).sum();
     count.div_ceil(bytes.div_ceil(2 * SLICE_BYTES).max(1))

@@ -10,6 +10,7 @@ use super::{Fit, InputEdit, Redistribution, StatePart};
 use crate::Operator;
 use crate::batch::DeltaBatch;
 use crate::error::{Diagnostic, Result};
+use crate::ids::NodeId;
 
 /// What a stateful operator implements. Call it through the methods of [`Operator`] with the same names.
 pub trait StoredState: Any {
@@ -25,6 +26,13 @@ pub trait StoredState: Any {
     /// See [`Operator::has_snapshot`].
     fn has_snapshot(&self) -> bool {
         false
+    }
+
+    /// The other nodes whose tables a snapshot reads. If there are any, it is taken once, from a shard that has their records of
+    /// all cores.
+    #[doc(hidden)]
+    fn snapshot_sources(&self) -> Vec<NodeId> {
+        Vec::new()
     }
 
     /// See [`Operator::snapshot`].

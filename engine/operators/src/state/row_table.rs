@@ -148,7 +148,7 @@ impl RowLayout {
     }
 
     #[inline(always)]
-    fn push(self, chunk: &mut Vec<u8>, row: &[u8], counts: Counts) {
+    pub(crate) fn push(self, chunk: &mut Vec<u8>, row: &[u8], counts: Counts) {
         push_varint(chunk, ((row.len() as u64) << 1) | u64::from(counts.weight != 1));
         if counts.weight != 1 {
             push_varint(chunk, counts.weight as u64);
