@@ -101,6 +101,7 @@ const SUMMARY: &str = "\
   - [Aggregation](design/aggregation.md)
   - [Windows](design/windows.md)
   - [Joins](design/joins.md)
+  - [Delta joins](design/delta-joins.md)
   - [Joins by time](design/time-joins.md)
   - [The current time of changing rows](design/row-times.md)
   - [Ranks, OVER and sessions](design/ranks.md)
