@@ -16,7 +16,7 @@ TIDERACE := $(CARGO_TARGET_DIR)/$(addsuffix /,$(CARGO_BUILD_TARGET))release/tide
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions check-arm64 test-package e2e e2e-core
-.PHONY: deploy release lint-workflows test-release test-deploy
+.PHONY: bench-tpch test-tpc deploy release lint-workflows test-release test-deploy
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
@@ -52,7 +52,7 @@ test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continue
 test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
 	@.ci/setup services
 	+@TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
-	  test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
+	  test-tpc test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
 
 test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
@@ -89,6 +89,11 @@ test-rust:
 
 test-doc:
 	cargo test --workspace --locked --quiet --doc
+
+test-tpc: ## Check the TPC-H and TPC-DS queries over changing tables against DuckDB
+	cargo build --workspace --bins --locked
+	e2e/services/tpc.sh tpch "$(CARGO_TARGET_DIR)/debug/tiderace" --check --scale 0.01 --cores 2 --shuffle 1
+	e2e/services/tpc.sh tpcds "$(CARGO_TARGET_DIR)/debug/tiderace"
 
 test-postgres-versions:
 	@command -v micromamba >/dev/null || exec .ci/skip "other versions of PostgreSQL need micromamba"; \
@@ -199,6 +204,10 @@ bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP inge
 bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/end-to-end "$(TIDERACE)" $(BENCH)
+
+bench-tpch: setup ## Compare TPC-H over changing tables with Flink (BENCH="q3 q9 --no-flink --shuffle 1"; BENCH=--help lists the options)
+	cargo build --release --locked --bin tiderace
+	e2e/services/tpc.sh tpch "$(TIDERACE)" $(BENCH)
 
 bench-latency: services ## Measure latency in process and from Kafka to Kafka (BENCH="filter --mode spinning" selects cases in process)
 	cargo bench --locked --bench latency -- $(BENCH)

@@ -139,6 +139,8 @@ const SUMMARY: &str = "\
   - [Command output](design/cli-output.md)
   - [Manifest validation](design/manifest-check.md)
   - [Embedding](design/embedding.md)
+  - [Inline mode](design/inline.md)
+  - [TPC-H and TPC-DS](design/tpc.md)
   - [Operator](design/operator.md)
   - [Autoscaler](design/autoscaling.md)
   - [The worker process](design/serve.md)
