@@ -36,8 +36,14 @@ pub(super) fn run(holder: &Holder) {
     }
 }
 
-/// A new job has its copies before its first row.
+/// A new job has its copies before its first row, and a volume that has returned empty has its vote.
 pub(super) fn at_start(holder: &Holder, link: &Link<'_>) -> Outcome<()> {
+    let are_all_there = !(0..link.transport.workers()).any(|worker| link.transport.is_silent(worker));
+    if are_all_there && Survey::take(link, Operation::Read)?.answers.values().any(|standing| standing.record.is_none()) {
+        let mut state = holder.turn(link)?;
+        state.is_recorded = false;
+        holder.record(link, &mut state)?;
+    }
     let is_short = holder.turn(link)?.standbys.len() + 1 < holder.copies.wanted();
     if is_short && holder.scan()?.values().map(|file| file.bytes).sum::<u64>() <= QUICK_BYTES_MAX {
         check(holder, link)?;

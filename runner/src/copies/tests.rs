@@ -234,6 +234,15 @@ fn a_minority_cannot_claim_and_an_emptied_volume_is_no_vote() {
 }
 
 #[test]
+fn an_emptied_volume_has_its_vote_back_before_the_next_run_begins() {
+    let (job, claim) = Job::running(3, 2);
+    job.empty(2);
+    copy(&claim, CopyScope::Start(&|| true)).unwrap();
+    job.cut_off(&[0]);
+    job.run(1, 0).unwrap();
+}
+
+#[test]
 fn losing_every_copy_is_an_error_unless_the_start_needs_none() {
     for workers in [3, 5] {
         let (mut job, claim) = Job::running(workers, 2);
