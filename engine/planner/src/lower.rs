@@ -11,7 +11,7 @@ use crate::operators::chain::ChainOperator;
 use crate::operators::changelog::{DeletedKeys, RestoreMetadata, RowTimes, UpsertMaterialize, UpsertOrder};
 use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
 use crate::operators::expiry::Expiring;
-use crate::operators::join::{EquiJoin, NetChanges};
+use crate::operators::join::{DeltaJoin, EquiJoin, Index, IndexLookup, NetChanges};
 use crate::operators::known_rows::KnownRows;
 use crate::operators::late_inserts::LateInserts;
 use crate::operators::lookup::{DeferredLookup, LookupJoin};
@@ -125,6 +125,9 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         | StreamOp::Except(plan) => {
             checked(move |_| Ok(EquiJoin::new(&plan, id)?.withholding_failures(withholds).with_window_start(window_start)))
         }
+        StreamOp::Index { layout, role, consistency } => checked(move |_| Index::new(&layout, role, consistency)),
+        StreamOp::IndexLookup(plan) => operator(move |_| IndexLookup::new(&plan)),
+        StreamOp::DeltaJoin(join) => operator(move |_| Ok(DeltaJoin::new(join.start.clone(), join.path.clone()))),
         StreamOp::IntervalJoin(plan) => checked(move |_| IntervalJoin::new(&plan, id)),
         StreamOp::AsOfJoin(AsOfOp { plan, filter, retractions })
         | StreamOp::TemporalProbe(AsOfOp { plan, filter, retractions })

@@ -369,4 +369,16 @@ pub static ALL: &[Query] = &[
             vec![vec![count(&live), live.iter().sum()]]
         },
     },
+    Query {
+        name: "delta_join",
+        operators: &["DeltaJoin"],
+        sql: "SELECT t.id, u.id, g.n FROM t, u, (SELECT v, count(*) AS n FROM u GROUP BY v) g WHERE t.k = u.k AND u.k = g.v",
+        output: Output::Changes,
+        columns: 3,
+        oracle: |input| {
+            let pairs = input.t.iter().flat_map(|t| input.u.iter().filter(|u| t.k == u.k).map(move |u| (t, u)));
+            let rows = pairs.map(|(t, u)| vec![t.id, u.id, input.u.iter().filter(|other| other.v == u.k).count() as i64]);
+            rows.filter(|row| row[2] > 0).collect()
+        },
+    },
 ];

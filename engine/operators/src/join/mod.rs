@@ -10,6 +10,7 @@
 
 mod delta;
 mod equi;
+mod indexed;
 mod net;
 mod output;
 mod plan;
@@ -20,6 +21,7 @@ mod tests;
 mod window;
 
 pub use equi::EquiJoin;
+pub use indexed::{DeltaJoin, Index, IndexLayout, IndexLookup, IndexLookupPlan, IndexRole};
 pub use net::NetChanges;
 pub use plan::{Alone, JoinColumn, JoinKind, JoinPlan, JoinSide, JoinWindow, LateRows, Residual};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::join_orders::stored_steps;
+use super::join_orders::stored_joins;
 use super::outline::Outline;
 use super::pairing::{Partner, pair};
 use crate::job::JobPlan;
@@ -12,10 +12,12 @@ use crate::stream::aggregate::group::{groupings, split_distincts};
 /// The choices with which `plan` would have the operators of `old`; `None` if it has made them already.
 pub(super) fn of_shape(plan: &JobPlan, old: &JobPlan) -> Option<Inherited> {
     let has_prefilters = plan.prefilters.iter().all(|(table, own)| old.prefilters.get(table).is_none_or(|stored| stored == own));
-    let join_orders = stored_steps(&plan.join_orders, &old.join_orders);
+    let (join_orders, join_strategies) = stored_joins(&plan.join_orders, &old.join_orders);
     let has_orders = join_orders.iter().all(|(at, steps)| steps.iter().all(|step| plan.join_orders[*at].steps.contains(step)));
-    (!has_prefilters || !has_orders).then(|| Inherited {
+    let has_strategies = join_strategies.iter().all(|(at, paths)| plan.join_orders[*at].paths == *paths);
+    (!has_prefilters || !has_orders || !has_strategies).then(|| Inherited {
         join_orders,
+        join_strategies,
         prefilters: old.prefilters.clone(),
         ..Inherited::default()
     })

@@ -153,9 +153,10 @@ impl Comparison<'_> {
         if let Some(reason) = self.limit_conflicts.get(&entry.node).filter(|_| decision.from.is_some()) {
             decision = Decision { from: decision.from, ..Decision::refuse(reason, limits::HINT) };
         }
+        let has_results = !matches!(self.new.node(entry.node).op, StreamOp::DeltaJoin(_));
         let passed_on = |input: &Decision| match input.verdict {
             Verdict::Forward | Verdict::Partial | Verdict::Refuse => input.verdict,
-            _ if input.is_filtered && decision.from.is_some() && !decision.replays => Verdict::Forward,
+            _ if input.is_filtered && has_results && decision.from.is_some() && !decision.replays => Verdict::Forward,
             _ => Verdict::Keep,
         };
         let worst =
@@ -271,6 +272,7 @@ impl Comparison<'_> {
                 Class::Source if self.new.entries().any(has_table) => continue,
                 Class::Source => Decision::empty(Verdict::Dropped, "the table is no longer read, and its position is lost"),
                 Class::Values => continue,
+                _ if matches!(self.old.node(old.node).op, StreamOp::DeltaJoin(_)) => continue,
                 _ if derivable.contains(&old.node) && is_replaced(old) => continue,
                 _ => Decision::empty(Verdict::Dropped, "it is in the old plan, and no new operator has its kind, input and key"),
             };

@@ -17,7 +17,7 @@ use crate::job::JobPlan;
 use crate::operators::PORT_MAIN;
 use crate::operators::aggregate::{AggregateCall, GroupPlan};
 use crate::operators::expiry::ExpiryPlan;
-use crate::operators::join::{JoinColumn, JoinPlan, JoinSide, JoinWindow, Residual};
+use crate::operators::join::{IndexRole, JoinColumn, JoinPlan, JoinSide, JoinWindow, Residual};
 use crate::operators::lookup::{LookupPlan, Retractions, TableRows};
 use crate::operators::over::{Frame, OverCall, OverFunction, OverPlan};
 use crate::operators::rank::{Clock, Partitioning, Ranks, TopNPlan};
@@ -26,7 +26,7 @@ use crate::operators::temporal_filter::TemporalFilterPlan;
 use crate::operators::time_join::{AsOfPlan, Condition, IntervalPlan, JoinInput, Versions};
 use crate::operators::window::{WindowPlan, WindowSource};
 use crate::runtime::graph::{SinkSpec, SourceSpec};
-use crate::stream::op::{AsOfOp, GroupOp, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
+use crate::stream::op::{AsOfOp, DeltaJoinOp, GroupOp, LookupOp, RowIdentity, SinkOp, SourceOp, StreamOp};
 use crate::stream::phrase::digest;
 use crate::stream::plan::StreamNode;
 use crate::stream::properties::ChangeKind;
@@ -107,6 +107,8 @@ pub(super) fn has_descriptor(op: &StreamOp) -> bool {
             false
         }
         O::LocalAggregate(_) | O::LocalDistinct { .. } | O::DistinctCount { .. } | O::UpsertOrder(_) => false,
+        O::Index { role: IndexRole::Secondary, .. } | O::IndexLookup(_) => false,
+        O::Index { .. } | O::DeltaJoin(_) => true,
         O::Source(_) | O::Values(_) | O::Sink(_) | O::Materialize(_) => true,
         O::UpsertNormalize { .. } | O::KnownRows { .. } | O::RestoreMetadata { .. } | O::RowTimes { .. } => true,
         O::UpsertMaterialize { .. } | O::EmitEvery { .. } | O::EmitAfterWatermark { .. } | O::TemporalFilter(_) => true,
@@ -164,6 +166,8 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         | StreamOp::LocalAggregate(_)
         | StreamOp::LocalDistinct { .. }
         | StreamOp::DistinctCount { .. } => return Described::Step(first),
+        // An input's first index stands for all of them, and a delta join is described by its inputs, whatever its paths.
+        StreamOp::Index { role: IndexRole::Secondary, .. } | StreamOp::IndexLookup(_) => return Described::Step(first),
 
         StreamOp::Source(source) => it.source(job, node, source),
         StreamOp::Values(rows) => it.values(rows),
@@ -229,6 +233,12 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         | StreamOp::WindowJoin(plan)
         | StreamOp::Intersect(plan)
         | StreamOp::Except(plan) => it.join(plan),
+        StreamOp::Index { .. } => {
+            let keys = job.stream.indexes(at).map(|(_, key)| first.terms(key).join(", "));
+            it.settings.push(("indexed by", joined(keys, "; ")));
+            it.passes(Class::Rows);
+        }
+        StreamOp::DeltaJoin(op) => it.delta_join(op, flows),
         StreamOp::IntervalJoin(plan) => it.interval_join(plan),
         StreamOp::AsOfJoin(op) | StreamOp::TemporalProbe(op) | StreamOp::TemporalJoin(op) => it.as_of_join(op),
         StreamOp::LookupJoin(lookup) | StreamOp::BroadcastJoin(lookup) => {
@@ -550,6 +560,24 @@ impl Descriptor {
             call.shape = format!("{}[{units:?} {start}..{end}]", call.shape);
             self.add_call(call);
         }
+    }
+
+    fn delta_join(&mut self, op: &DeltaJoinOp, flows: &[Flow]) {
+        let DeltaJoinOp { inputs, equal, condition, columns, start: _, path: _, first_lookup: _ } = op;
+        let mut inputs = Vec::from_iter(inputs.iter().map(|index| flows[index.0 as usize].clone()));
+        let column = |&(input, at): &(usize, usize)| {
+            let own = &inputs[input].columns[at];
+            Column::new(format!("{}({})", inputs[input].base, own.term), &own.field, [own])
+        };
+        let classes = equal.iter().map(|class| joined(BTreeSet::from_iter(class.iter().map(|it| column(it).term)), " = "));
+        self.parameters.push(("equal", joined(BTreeSet::from_iter(classes), " and ")));
+        if let Some((read, filter)) = condition {
+            self.parameters.push(("condition", conditions(filter, read.iter().map(column).collect())));
+        }
+        self.outputs = columns.iter().map(|one| (column(one), true)).collect();
+        // The order of FROM means nothing.
+        inputs.sort_by(|a, b| a.base.cmp(&b.base));
+        (self.keys, self.inputs) = (vec![Vec::new(); inputs.len()], inputs);
     }
 
     fn join(&mut self, plan: &JoinPlan) {

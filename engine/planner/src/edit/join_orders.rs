@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::stream::join::order::{Inputs, JoinOrder, JoinedInput, Step, members};
+use crate::stream::join::order::{Inputs, JoinOrder, JoinedInput, Paths, Step, Strategies, members};
 
-/// For each region of `new` that has a choice, by position: the joins of its predecessor whose inputs it still has.
-pub(super) fn stored_steps(new: &[JoinOrder], old: &[JoinOrder]) -> BTreeMap<usize, Vec<Step>> {
+/// For each region of `new` that has a choice, by position: the joins of its predecessor whose inputs it still has. Also the
+/// strategy of each that has a predecessor.
+pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<usize, Vec<Step>>, Strategies) {
     let mut candidates = Vec::new();
     for (at, own) in new.iter().enumerate() {
         for (from, stored) in old.iter().enumerate() {
@@ -20,18 +21,21 @@ pub(super) fn stored_steps(new: &[JoinOrder], old: &[JoinOrder]) -> BTreeMap<usi
         }
     }
     candidates.sort();
-    let (mut found, mut claimed) = (BTreeMap::new(), BTreeSet::new());
+    let (mut found, mut strategies, mut claimed) = (BTreeMap::new(), Strategies::new(), BTreeSet::new());
     // A region has one successor. Others that repeat it take its order too, so that they can share its state.
     for may_repeat in [false, true] {
         for (Reverse((_, is_same, ..)), at, from, places) in &candidates {
             if !found.contains_key(at) && (claimed.insert(*from) || may_repeat && *is_same) {
                 let moved = |side: Inputs| members(side).try_fold(0, |all, input| Some(all | 1 << places[input]?));
                 found.insert(*at, old[*from].steps.iter().filter_map(|[a, b]| Some([moved(*a)?, moved(*b)?])).collect());
+                let path = |path: &Vec<usize>| path.iter().filter_map(|input| places[*input]).collect();
+                let paths = |paths: &Paths| paths.iter().filter(|_| *is_same).map(path).collect();
+                strategies.insert(*at, old[*from].paths.as_ref().map(paths));
             }
         }
     }
     found.retain(|at, _| new[*at].steps.len() > 1);
-    found
+    (found, strategies)
 }
 
 /// For each input of `old`, its place in `new`.

@@ -8,6 +8,7 @@ mod backfill;
 mod choices;
 mod columns;
 mod compare;
+mod delta_joins;
 mod descriptor;
 mod flow;
 mod join_orders;

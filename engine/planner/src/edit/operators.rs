@@ -35,6 +35,7 @@ pub(super) fn distinct_parts(outline: &Outline<'_>, at: usize) -> Vec<(usize, us
 
 fn is_inner_join(op: &StreamOp) -> bool {
     match op {
+        StreamOp::Index { .. } => true,
         StreamOp::IntervalJoin(plan) => plan.kind == JoinType::Inner,
         _ => op
             .as_join()
@@ -52,9 +53,16 @@ fn is_identity(map: &ColumnMap) -> bool {
 
 impl Comparison<'_> {
     pub(super) fn operator(&mut self, entry: &Entry, partner: Option<Partner>) -> Decision {
+        if let StreamOp::DeltaJoin(op) = &self.new.node(entry.node).op {
+            return self.delta_join(entry, op, partner);
+        }
         let old = self.old;
         let from = match partner {
             Some(Partner::Own(from) | Partner::Shared(from)) => old.entry(from),
+            // They may belong to one statement, so naming statements wouldn't help.
+            Some(Partner::Ambiguous) if matches!(self.new.node(entry.node).op, StreamOp::Index { .. }) => {
+                return self.start_empty(entry, "several indexes of its input were edited at once");
+            }
             Some(Partner::Ambiguous) => {
                 return Decision::refuse(
                     "several operators of this kind and key were edited, so it is unclear whose state is whose",
@@ -156,8 +164,9 @@ impl Comparison<'_> {
             self.origins[node] = origin;
         }
         if fit != Fit::Same || decision.is_filtered {
-            self.origins[entry.node] = Origin::Converted(before.node, edit);
+            self.origins[entry.node] = Origin::Converted(before.node, edit.clone());
         }
+        self.take_over_indexes(entry, before, &edit, &mut decision);
         Ok(decision)
     }
 

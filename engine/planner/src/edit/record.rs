@@ -15,7 +15,7 @@ use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
 use crate::stream::io::prefilter::Prefilter;
-use crate::stream::join::order::Step;
+use crate::stream::join::order::{Step, Strategies};
 use crate::stream::phrase::digest;
 use crate::user_functions::modules::Modules;
 
@@ -50,6 +50,8 @@ pub(super) struct JobRecord {
     /// The order of each region of three or more joined inputs, by its position among the regions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     join_orders: BTreeMap<usize, Vec<Step>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    join_strategies: Strategies,
     /// Which rows of a changelog are stored, by table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     prefilters: BTreeMap<String, Prefilter>,
@@ -111,6 +113,7 @@ impl JobRecord {
                 .enumerate()
                 .filter(|(_, steps)| steps.len() > 1)
                 .collect(),
+            join_strategies: job.join_orders.iter().map(|order| order.paths.clone()).enumerate().collect(),
             prefilters: job.prefilters.clone(),
             padded_columns: job.padded_columns.clone(),
             nodes: job.stream.nodes.len(),
@@ -159,6 +162,7 @@ impl JobRecord {
             split_distincts: self.split_distincts.clone(),
             join_keys: self.join_keys.clone(),
             join_orders: self.join_orders.clone(),
+            join_strategies: self.join_strategies.clone(),
             table_rows: BTreeMap::new(),
             prefilters: self.prefilters.clone(),
             padded_columns: self.padded_columns.clone(),

@@ -87,6 +87,7 @@ impl Planner {
             (0..job.stream.nodes.len()).map(|at| outline.get(at).map(|entry| entry.id.clone())).collect();
         for entry in outline.entries() {
             distinct_parts(&outline, entry.node).into_iter().for_each(|(part, _)| ids[part] = Some(entry.id.clone()));
+            job.stream.indexes(entry.node).for_each(|(index, _)| ids[index] = Some(entry.id.clone()));
         }
         Ok((job, ids))
     }

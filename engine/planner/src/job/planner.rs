@@ -13,7 +13,7 @@ use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
 use crate::stream::io::prefilter::Prefilter;
-use crate::stream::join::order::Step;
+use crate::stream::join::order::{Step, Strategies};
 use crate::stream::program::{Program, WrapSource};
 use crate::user_functions::Provided;
 use crate::user_functions::modules::Modules;
@@ -50,6 +50,7 @@ pub(crate) struct Inherited {
     pub join_keys: BTreeMap<usize, Vec<usize>>,
     /// The joins that a region must have, by its position among the regions.
     pub join_orders: BTreeMap<usize, Vec<Step>>,
+    pub join_strategies: Strategies,
     /// The sizes of tables at a job's first start. Only the orders that follow from them are stored.
     pub table_rows: BTreeMap<String, u64>,
     /// Which rows of a changelog are stored, by table.

@@ -3,6 +3,14 @@
 use crate::error::Result;
 use crate::normalize::state_ttl;
 
+/// The setting `join.strategy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JoinStrategy {
+    Auto,
+    Delta,
+    Pairwise,
+}
+
 /// Settings for all joins of a job.
 #[derive(Clone, Copy, Debug)]
 pub struct JoinSettings {
@@ -18,6 +26,7 @@ pub struct JoinSettings {
     pub(crate) skips_downtime: Option<bool>,
     /// `join.cross.max-rows`.
     pub(crate) cross_rows_max: u64,
+    pub(crate) strategy: JoinStrategy,
     /// Whether the job has an expression that may fail on a half-applied update.
     pub(crate) nets_changes: bool,
 }
@@ -31,6 +40,7 @@ impl Default for JoinSettings {
             retracts_expired: None,
             skips_downtime: None,
             cross_rows_max: 10_000,
+            strategy: JoinStrategy::Auto,
             nets_changes: false,
         }
     }
@@ -48,6 +58,14 @@ impl JoinSettings {
             "table.exec.state.ttl" => self.state_ttl_us = ttl_us(&format!("{value} ms")).or_else(|_| ttl_us(value))?,
             "table.exec.state.ttl.retract" => self.retracts_state = switch()?,
             "state.ttl.skip-downtime" => self.skips_downtime = Some(switch()?),
+            "join.strategy" => {
+                self.strategy = match value.to_ascii_lowercase().as_str() {
+                    "auto" => JoinStrategy::Auto,
+                    "delta" => JoinStrategy::Delta,
+                    "pairwise" => JoinStrategy::Pairwise,
+                    _ => return Err("auto, delta or pairwise"),
+                }
+            }
             _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a positive integer")?,
         }
         Ok(())

@@ -55,6 +55,8 @@ pub const SETTINGS: &[OptionSpec] = &[
         .doc("How long EXPLAIN ANALYZE runs if the input does not end first."),
     OptionSpec::new("join.cross.max-rows", OptionType::Integer).default("10000")
         .doc("Row limit for joins without an equality condition, which compare every pair of rows. The job fails when both sides exceed it."),
+    OptionSpec::new("join.strategy", OptionType::Choice(&["auto", "delta", "pairwise"])).default("auto")
+        .doc("How inner joins run. delta: by lookups in shared indexes of their inputs, wherever possible; pairwise: two inputs at a time, storing intermediate rows; auto: what is estimated to store less at the job's first start."),
     OptionSpec::new("join.state-ttl", OptionType::Duration)
         .doc("How long a regular join keeps a row, in the job's time. A STATE_TTL hint takes precedence. Default: table.exec.state.ttl; 0: until the row is deleted."),
     OptionSpec::new("join.state-ttl.retract", OptionType::Bool).default("true")
@@ -315,6 +317,7 @@ impl Settings {
             "join.cross.max-rows"
             | "join.state-ttl"
             | "join.state-ttl.retract"
+            | "join.strategy"
             | "state.ttl.skip-downtime"
             | "table.exec.state.ttl"
             | "table.exec.state.ttl.retract" => self.joins.set(spec.key, value).map_err(wrong)?,

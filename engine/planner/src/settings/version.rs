@@ -101,6 +101,8 @@ pub enum PlanRule {
     FilteredChangelogs,
     /// Order inner joins by keys, filters and sizes.
     JoinOrder,
+    /// Join by lookups in shared indexes where that stores less.
+    DeltaJoins,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -148,6 +150,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("moved-keys", 3, "order the upserts of a key by their timestamps if they are in several partitions"),
     ("filtered-changelogs", 3, "keep only the rows of a changelog that pass its readers' filters"),
     ("join-order", 3, "order inner joins by keys, filters and sizes"),
+    ("delta-joins", 3, "join by lookups in shared indexes where that stores less"),
 ];
 
 /// The setting that selects a version.

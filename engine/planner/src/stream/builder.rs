@@ -76,6 +76,7 @@ pub(crate) struct Builder<'t> {
     pub join_keys: BTreeMap<usize, Vec<usize>>,
     /// Why joins have their order, by the last of them.
     pub order_reasons: HashMap<Join, Vec<String>>,
+    pub delta_joins: join::delta::DeltaJoins,
     pub joins: JoinSettings,
     pub lengths: LengthPolicy,
     /// The rules for time zones and precision, for sinks that take times as another type.
@@ -119,6 +120,7 @@ impl<'t> Builder<'t> {
             split_distincts: BTreeMap::new(),
             join_keys: BTreeMap::new(),
             order_reasons: HashMap::new(),
+            delta_joins: Default::default(),
             joins: JoinSettings::default(),
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },
@@ -234,6 +236,11 @@ impl<'t> Builder<'t> {
     pub(crate) fn build_node(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
         if let Some(join) = time_join::TimeJoin::of(plan) {
             return as_of::plan(self, join, emission);
+        }
+        if let LogicalPlan::Join(join) = plan
+            && let Some(stream) = join::delta::plan(self, join, emission)?
+        {
+            return Ok(stream);
         }
         if let LogicalPlan::Join(join) = plan
             && let Some(stream) = super::time_join::interval::plan(self, join, emission)?

@@ -44,6 +44,7 @@ fn keeps_time(op: &StreamOp, is_in_rows: bool) -> bool {
         Op::GroupAggregate(_) | Op::Distinct(_) | Op::LocalAggregate(_) => false,
         Op::LocalDistinct { .. } | Op::DistinctCount { .. } => false,
         Op::Join(_) | Op::CrossJoin(_) | Op::WindowJoin(_) | Op::Intersect(_) | Op::Except(_) => false,
+        Op::Index { .. } | Op::IndexLookup(_) | Op::DeltaJoin(_) => false,
         Op::AsOfJoin(_) | Op::TemporalProbe(_) | Op::TemporalJoin(_) | Op::LookupJoin(_) | Op::BroadcastJoin(_) => false,
         Op::FinalSort { .. } | Op::FirstRows { .. } | Op::WindowTopN(_) | Op::RunningOver { .. } => false,
     }

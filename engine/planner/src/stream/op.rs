@@ -10,10 +10,11 @@ use super::plan::NotCompared;
 use crate::connect::lookup::{Caching, LookupOptions};
 use crate::connect::values::ValuesSource;
 use crate::error::Result;
+use crate::ids::NodeId;
 use crate::operators::aggregate::GroupPlan;
 use crate::operators::chain::FusedChain;
 use crate::operators::changelog::{SinkInput, Unchanged, UpsertOrderPlan};
-use crate::operators::join::{JoinKind, JoinPlan};
+use crate::operators::join::{IndexLayout, IndexLookupPlan, IndexRole, JoinKind, JoinPlan};
 use crate::operators::lookup::{Access, Deferral, LookupPlan};
 use crate::operators::materialize::ViewHandle;
 use crate::operators::over::OverPlan;
@@ -113,6 +114,13 @@ pub(crate) enum StreamOp {
     WindowJoin(JoinPlan),
     Intersect(JoinPlan),
     Except(JoinPlan),
+    Index {
+        layout: IndexLayout,
+        role: IndexRole,
+        consistency: Consistency,
+    },
+    IndexLookup(IndexLookupPlan),
+    DeltaJoin(DeltaJoinOp),
     IntervalJoin(IntervalPlan),
     AsOfJoin(AsOfOp),
     TemporalProbe(AsOfOp),
@@ -196,6 +204,7 @@ impl StreamOp {
             Self::Chain { chain, .. } => Some(chain),
             Self::Source(source) => source.spec.chain.as_mut(),
             Self::Join(plan) | Self::CrossJoin(plan) | Self::WindowJoin(plan) => Some(&mut plan.residual.as_mut()?.filter),
+            Self::IndexLookup(plan) => plan.filter.as_mut(),
             Self::IntervalJoin(plan) => Some(&mut plan.condition.as_mut()?.filter),
             Self::AsOfJoin(op) | Self::TemporalProbe(op) | Self::TemporalJoin(op) => {
                 Some(&mut op.plan.condition.as_mut()?.filter)
@@ -209,7 +218,7 @@ impl StreamOp {
             Self::GroupAggregate(_) | Self::Distinct(_) | Self::LocalAggregate(_) => None,
             Self::LocalDistinct { .. } | Self::DistinctCount { .. } | Self::WindowAggregate { .. } => None,
             Self::SessionAssign(_) | Self::SessionAggregate { .. } => None,
-            Self::Intersect(_) | Self::Except(_) => None,
+            Self::Intersect(_) | Self::Except(_) | Self::Index { .. } | Self::DeltaJoin(_) => None,
             Self::TimeSort { .. } | Self::FinalSort { .. } | Self::FirstRows { .. } | Self::TopN(_) => None,
             Self::Deduplicate(_) | Self::WindowTopN(_) | Self::RunningOver { .. } | Self::ChangingOver { .. } => None,
         }
@@ -251,6 +260,9 @@ impl StreamOp {
             Self::WindowJoin(_) => "WindowJoin",
             Self::Intersect(_) => "Intersect",
             Self::Except(_) => "Except",
+            Self::Index { .. } => "Index",
+            Self::IndexLookup(_) => "IndexLookup",
+            Self::DeltaJoin(_) => "DeltaJoin",
             Self::IntervalJoin(_) => "IntervalJoin",
             Self::AsOfJoin(_) => "AsOfJoin",
             Self::TemporalProbe(_) => "TemporalProbe",
@@ -283,6 +295,8 @@ impl StreamOp {
             | Self::Unnest(_)
             | Self::WindowAssign { .. }
             | Self::Untimed
+            | Self::IndexLookup(_)
+            | Self::DeltaJoin(_)
             | Self::LocalAggregate(_)
             | Self::LocalDistinct { .. } => OnRetraction::Forwards,
             Self::EmitEvery { .. }
@@ -295,6 +309,7 @@ impl StreamOp {
             | Self::UpsertMaterialize { .. } => OnRetraction::ForwardsUnchecked,
             Self::Join(_)
             | Self::CrossJoin(_)
+            | Self::Index { .. }
             | Self::NetChanges
             | Self::GroupAggregate(_)
             | Self::Distinct(_)
@@ -362,6 +377,9 @@ impl StreamOp {
             Self::Join(plan) | Self::CrossJoin(plan) | Self::WindowJoin(plan) | Self::Intersect(plan) | Self::Except(plan) => {
                 ((0..plan.null_safe.len()).collect(), plan.window.as_ref().map(|window| window.end))
             }
+            Self::Index { layout, .. } => (layout.key.clone(), None),
+            Self::IndexLookup(plan) => (plan.key.clone(), None),
+            Self::DeltaJoin(_) => (Vec::new(), None),
             Self::IntervalJoin(plan) => (plan.inputs[0].keys.clone(), plan.inputs[0].time),
             Self::AsOfJoin(op) | Self::TemporalProbe(op) | Self::TemporalJoin(op) => {
                 (op.plan.inputs[0].keys.clone(), op.plan.inputs[0].time)
@@ -464,6 +482,22 @@ pub(crate) struct GroupOp {
     pub is_second_phase: bool,
     /// Whether a total has no row while its input is empty, until the input ends.
     pub withholds_empty_totals: bool,
+}
+
+/// Its columns are an input, and a column of that.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct DeltaJoinOp {
+    /// The first index of each input.
+    pub inputs: Vec<NodeId>,
+    /// Sets of columns that are equal.
+    pub equal: Vec<Vec<(usize, usize)>>,
+    /// The other conditions, as a filter over these columns. The lookups apply them.
+    pub condition: Option<(Vec<(usize, usize)>, FusedChain)>,
+    pub columns: Vec<(usize, usize)>,
+    /// The path of the input that changes first in an epoch, which gives the whole result if it gets all rows of `start`.
+    pub start: IndexLayout,
+    pub path: Vec<IndexLookupPlan>,
+    pub first_lookup: NodeId,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -12,6 +12,7 @@ use super::properties::ChangeKind;
 use crate::error::Span;
 use crate::ids::NodeId;
 use crate::operators::expiry::ExpiryPlan;
+use crate::operators::join::IndexRole;
 use crate::operators::{Port, RowPolicy};
 use crate::runtime::graph::Route;
 
@@ -123,6 +124,17 @@ impl StreamPlan {
     /// The equi-joins and set operations.
     pub(crate) fn joins(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].op.as_join().is_some()).collect()
+    }
+
+    /// If `first` is the first index of a delta join's input: all indexes of that input, with their keys.
+    pub(crate) fn indexes(&self, first: usize) -> impl Iterator<Item = (usize, &[usize])> {
+        self.nodes.iter().enumerate().skip(first).filter_map(move |(at, node)| match &node.op {
+            StreamOp::Index { layout, role, .. } => {
+                let own_first = if *role == IndexRole::Secondary { node.inputs[0].from.0 as usize } else { at };
+                (own_first == first).then_some((at, layout.key.as_slice()))
+            }
+            _ => None,
+        })
     }
 
     /// The nodes that no other node reads.

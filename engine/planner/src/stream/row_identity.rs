@@ -115,6 +115,7 @@ fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
         Op::DeletedKeys(_) | Op::UpsertMaterialize { .. } | Op::NetChanges => None,
         Op::LocalAggregate(_) | Op::LocalDistinct { .. } | Op::DistinctCount { .. } | Op::SessionAssign(_) => None,
         Op::Join(_) | Op::CrossJoin(_) | Op::WindowJoin(_) | Op::IntervalJoin(_) => None,
+        Op::Index { .. } | Op::IndexLookup(_) | Op::DeltaJoin(_) => None,
         Op::AsOfJoin(_) | Op::TemporalProbe(_) | Op::TemporalJoin(_) => None,
         Op::TimeSort { .. } | Op::FinalSort { .. } | Op::FirstRows { .. } | Op::WindowTopN(_) | Op::RunningOver { .. } => None,
     }

@@ -34,7 +34,7 @@ impl Builder<'_> {
                 let is_joined = self
                     .plan
                     .upstream(input.node, |_| true)
-                    .any(|node| matches!(node.op, StreamOp::Join(_) | StreamOp::CrossJoin(_)));
+                    .any(|node| matches!(node.op, StreamOp::Join(_) | StreamOp::CrossJoin(_) | StreamOp::DeltaJoin(_)));
                 let hint = if role == TimeRole::None && is_joined {
                     "a regular join does not preserve event time; use an interval, window, temporal or lookup join".into()
                 } else if role == TimeRole::None {

@@ -1,7 +1,7 @@
 //! Makes backfills from state: the current rows of a stateful node, passed through stateless ones, in a file for each core.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;
@@ -10,13 +10,14 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::compute::cast;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
-use tiderace_storage::{Shard, ShardOptions};
+use tiderace_storage::{Shard, ShardOptions, TableId};
 
-use super::load::CoreImage;
+use super::load::{CoreImage, open_state};
 use super::{Backfill, Origin, Target};
 use crate::batch::DeltaBatch;
 use crate::checkpoint::{Start, unusable};
 use crate::cores::backfill::encode_frame;
+use crate::cores::state::CoreState;
 use crate::error::{Diagnostic, Result};
 use crate::exchange::scatter::{Scatter, Scattered, VnodeMap, gather};
 use crate::graph::{Graph, Role, Route};
@@ -24,12 +25,18 @@ use crate::ids::{CoreId, Epoch};
 use crate::job::control::at_node;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Progress, RowAccounts, Watermark};
+use crate::state::{TableIds, copy_table};
+
+/// Names the spill folder of the gathered tables.
+const GATHERED_FOLDER: CoreId = CoreId(u16::MAX - 2);
 
 /// Writes the backfill files of a start.
 pub(super) struct BackfillWriter<'a> {
     target: &'a Target,
     owners: VnodeMap,
     files: HashMap<PathBuf, BufWriter<File>>,
+    /// The tables that a snapshot needs from all cores, and which core's table each part was.
+    gathered: Option<(CoreState, HashSet<(CoreId, TableId)>)>,
 }
 
 /// What happens to rows on their way from a snapshot to a file.
@@ -53,7 +60,30 @@ impl Step<'_> {
 
 impl<'a> BackfillWriter<'a> {
     pub fn new(target: &'a Target, owners: VnodeMap) -> Self {
-        Self { target, owners, files: HashMap::new() }
+        Self { target, owners, files: HashMap::new(), gathered: None }
+    }
+
+    /// Copies this core's part of the other nodes' tables that the snapshot of node `at` reads. Returns whether it reads any.
+    pub fn gather_sources(&mut self, core: &mut CoreImage, graph: &Graph, at: usize) -> Result<bool> {
+        let sources = core.placed(graph, at)?.and_then(|operator| Some(operator.state()?.snapshot_sources())).unwrap_or_default();
+        if sources.is_empty() {
+            return Ok(false);
+        }
+        let (state, copied) = match &mut self.gathered {
+            Some(gathered) => gathered,
+            empty => empty.insert((open_state(&self.target.scratch, self.owners.cores() + 2, GATHERED_FOLDER)?, HashSet::new())),
+        };
+        for table in Vec::from_iter(core.state.shard.table_bytes().map(|(table, _)| table)) {
+            if sources.contains(&TableIds::node_of(table)) && copied.insert((core.id, table)) {
+                copy_table(&mut core.state.shard, table, &mut state.shard, table)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Call it between retractions and insertions, whose plans number their tables differently.
+    pub fn drop_gathered(&mut self) {
+        self.gathered = None;
     }
 
     /// Adds a stored core's part of a [`Backfill::Retract`].
@@ -92,6 +122,9 @@ impl<'a> BackfillWriter<'a> {
                 continue;
             }
             let mut steps = Vec::new();
+            if self.gather_sources(core, graph, from)? {
+                steps.push(Step::Route(&graph.nodes[from].inputs[0].route));
+            }
             for (reader, edge) in path.into_iter().rev() {
                 steps.push(Step::Route(&graph.nodes[reader].inputs[edge].route));
                 if reader != node && !is_netting(graph, reader) {
@@ -121,7 +154,14 @@ impl<'a> BackfillWriter<'a> {
         let name = &graph.nodes[at].name;
         let mut operator = core.opened(graph, at)?.filter(|operator| operator.has_snapshot());
         let operator = operator.as_mut().ok_or_else(|| Diagnostic::internal(format!("`{name}` has no rows for a backfill")))?;
-        let passed = operator.snapshot(&mut core.state.shard, &mut |batch| self.pass(steps, place, batch, to));
+        let is_gathered = self.gather_sources(core, graph, at)?;
+        if is_gathered && usize::from(core.id.0) + 1 < core.owners.cores() {
+            return Ok(());
+        }
+        let mut gathered = self.gathered.take();
+        let state = gathered.as_mut().filter(|_| is_gathered).map_or(&mut core.state, |(state, _)| state);
+        let passed = operator.snapshot(&mut state.shard, &mut |batch| self.pass(steps, place, batch, to));
+        self.gathered = gathered;
         passed.map_err(|failure| at_node(failure, "operator", name))
     }
 

@@ -60,6 +60,14 @@ impl<'a> Transfer<'a> {
     pub fn add_core(&mut self, core: usize) -> Result<()> {
         let (graph, migration) = (self.graph, self.migration);
         let mut from = CoreImage::load(self.stored, core, self.old, &self.target.scratch, self.shares)?;
+        // First, as a node's tables are dropped once they are moved.
+        for backfill in &migration.backfills {
+            if let Backfill::Retract { path, .. } = backfill
+                && let Some(first) = path.first()
+            {
+                self.backfills.gather_sources(&mut from, self.old, *first)?;
+            }
+        }
         // A core keeps its keys if nothing about their routing changes.
         let stays = self.cores.get(core).is_some_and(|new| new.owners.routes_like(&from.owners));
         let mut transit = open_state(&self.target.scratch, self.shares, TRANSIT_FOLDER)?;
@@ -133,6 +141,7 @@ impl<'a> Transfer<'a> {
 
     /// Deals out the sources' positions, once all stored cores are added.
     pub fn finish(mut self) -> Result<Self> {
+        self.backfills.drop_gathered();
         let (from, to) = (self.stored.shape(), self.target.shape);
         for (at, states) in std::mem::take(&mut self.sources).into_iter().enumerate().filter(|(_, states)| !states.is_empty()) {
             let node = &self.graph.nodes[at];

@@ -14,6 +14,7 @@ use crate::edits::EditedJob;
 use crate::slt::batch_rows;
 
 const TABLES: &str = "
+    SET 'join.strategy' = 'pairwise';
     CREATE TABLE b (id BIGINT, country BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
     CREATE TABLE s (id BIGINT, country BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
     CREATE TABLE c (id BIGINT, name STRING, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');
@@ -152,7 +153,7 @@ fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
 }
 
 #[test]
-fn generated_queries_give_the_same_rows_in_every_order() {
+fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
     let columns = ["k BIGINT 0..3 null=10", "v BIGINT 0..3 null=10", "w INT 0..2 null=10"].map(str::to_owned);
     let (mut runs, mut with_rows) = (0, 0);
     for seed in 0..rounds(14, 150) {
@@ -169,7 +170,11 @@ fn generated_queries_give_the_same_rows_in_every_order() {
         };
         for order in permutations(count).into_iter().map(Some).chain([None]) {
             let names = Vec::from_iter(order.iter().flatten().map(|input| format!("a{input}")));
-            let sql = if order.is_some() { hinted(&sql, &format!("JOIN_ORDER({})", names.join(", "))) } else { sql.clone() };
+            let sql = if order.is_some() {
+                hinted(&sql, &format!("JOIN_ORDER({})", names.join(", ")))
+            } else {
+                format!("SET 'join.strategy' = 'delta'; {sql}")
+            };
             let inputs = tables.iter().map(|table| cut(table, rng)).collect();
             let options = JobOptions { cores: 1 + rng.below(2) as usize, ..JobOptions::default() };
             match run_with(&tables, inputs, &sql, seed, options) {
@@ -246,7 +251,8 @@ fn sized(folder: &Path, rows: [usize; 3]) -> String {
         )
     };
     ["p", "q", "r"].into_iter().zip(rows).map(table).collect::<String>()
-        + "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM p JOIN q ON p.k = q.k JOIN r ON q.v = r.v;"
+        + "SET 'join.strategy' = 'pairwise';
+           CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM p JOIN q ON p.k = q.k JOIN r ON q.v = r.v;"
 }
 
 #[test]

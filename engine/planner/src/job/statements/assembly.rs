@@ -133,7 +133,8 @@ impl ScriptPlanner<'_> {
         outputs: &[Output],
     ) -> Result<(Vec<Output>, Vec<JoinOrder>), Vec<Diagnostic>> {
         let inherited = &self.options.inherited;
-        let (mut orderer, mut outputs) = (Orderer::new(builder, &inherited.join_orders, &inherited.table_rows), outputs.to_vec());
+        let mut orderer = Orderer::new(builder, &inherited.join_orders, &inherited.join_strategies, &inherited.table_rows);
+        let mut outputs = outputs.to_vec();
         for output in &mut outputs {
             let (name, is_shared) = match &output.destination {
                 Destination::Table { name, .. } | Destination::OwnColumns { name } => (name.as_str(), false),
@@ -142,8 +143,9 @@ impl ScriptPlanner<'_> {
             };
             output.plan = orderer.query(&output.plan, name, is_shared).map_err(|error| vec![error.at(output.span)])?;
         }
+        let delta_joins = orderer.delta_joins();
         let Orderer { chosen, reasons, .. } = orderer;
-        builder.order_reasons = reasons;
+        (builder.order_reasons, builder.delta_joins.chosen) = (reasons, delta_joins);
         Ok((outputs, chosen))
     }
 
@@ -246,6 +248,7 @@ impl ScriptPlanner<'_> {
             jit::enable(chain, self.compilation);
         }
         done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
+        done.join_orders.iter_mut().for_each(|order| order.paths = builder.delta_joins.paths(&order.last));
         done.plan = builder.plan;
         done.prefilters = builder.changelogs.prefilters.chosen;
         done.notes = builder.notes.into_inner();
@@ -279,7 +282,7 @@ fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::co
 
 fn how_to_bound(operator: &StreamOp) -> &'static str {
     match operator {
-        StreamOp::Join(_) | StreamOp::CrossJoin(_) => {
+        StreamOp::Join(_) | StreamOp::CrossJoin(_) | StreamOp::Index { .. } => {
             "join on equal window_end values, or add a time range (b.ts BETWEEN a.ts AND a.ts + INTERVAL …), or set a state TTL"
         }
         StreamOp::GroupAggregate(_) | StreamOp::Distinct(_) | StreamOp::DistinctCount { .. } => {

@@ -13,7 +13,7 @@ use super::known_values::{Fails, Row, through_chain};
 use crate::ids::NodeId;
 use crate::operators::PORT_MAIN;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction, GroupPlan};
-use crate::operators::join::{JoinColumn, JoinPlan};
+use crate::operators::join::{IndexRole, JoinColumn, JoinPlan};
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::stream::op::{GroupOp, StreamOp};
@@ -102,10 +102,18 @@ fn through_node(plan: &StreamPlan, node: &StreamNode, inputs: &[&[Row]]) -> Resu
         // The second phase of a grouping is described by the rows of its first phase.
         Op::LocalAggregate(_) | Op::LocalDistinct { .. } | Op::DistinctCount { .. } => Ok(rows.cloned().collect()),
         Op::GroupAggregate(group) | Op::Distinct(group) => Ok(rows.map(|row| as_group(&group.plan, row, &node.schema)).collect()),
+        Op::IndexLookup(lookup) => {
+            let value =
+                |row: &Row, column: &JoinColumn| if let JoinColumn::Value(0, at) = column { row[*at].clone() } else { None };
+            Ok(rows.map(|row| typed(lookup.columns.iter().map(|column| value(row, column)), &node.schema)).collect())
+        }
+        Op::Index { role: IndexRole::Secondary, .. } => Ok(Vec::new()),
         // These emit the columns of their input, and perhaps more.
         Op::Union
         | Op::Untimed
         | Op::KnownRows { .. }
+        | Op::Index { .. }
+        | Op::DeltaJoin(_)
         | Op::NetChanges
         | Op::RowTimes { .. }
         | Op::Materialize(_)

@@ -1,5 +1,6 @@
 //! Equi-joins, and the constructs planned as such: subqueries, INTERSECT and EXCEPT.
 
+pub(crate) mod delta;
 pub(crate) mod input;
 pub(crate) mod order;
 pub(crate) mod partial_functions;
@@ -339,7 +340,7 @@ fn add(
     schema: &DFSchemaRef,
     emission: &Emission,
 ) -> Result<Stream> {
-    check_emission(builder, &plan, emission)?;
+    check_emission(builder, plan.window.as_ref().map(|_| &plan), emission)?;
     let node = builder.plan.next_id();
     if let Some(late) = plan.window.as_ref().and_then(|window| window.late.as_ref()) {
         builder.late_outputs.push((node, late.schema.clone()));
@@ -357,19 +358,19 @@ fn add(
     Ok(Stream { shown, ..Stream::behind(node, base, roles, kind, inputs.iter().all(|input| input.placed.has_watermark)) })
 }
 
-fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -> Result<()> {
+fn check_emission(builder: &Builder<'_>, window_join: Option<&JoinPlan>, emission: &Emission) -> Result<()> {
     let wants_final_rows = matches!(emission.mode, EmissionMode::OnWindowClose | EmissionMode::AfterWatermark);
     let (what, hint) = if emission.lateness_us > 0 {
         (
             "ALLOW LATENESS is only supported for window aggregations, not for joins",
             "increase the tables' WATERMARK delay instead",
         )
-    } else if plan.window.is_none() && wants_final_rows {
+    } else if window_join.is_none() && wants_final_rows {
         (
             "this EMIT clause requires a window, but this join has none",
             "join on window_start and window_end of both sides, or remove the clause",
         )
-    } else if wants_final_rows && !plan.emits_append_only() {
+    } else if wants_final_rows && !window_join.is_some_and(JoinPlan::emits_append_only) {
         (
             "a window join over changing input cannot emit only final rows",
             "aggregate each side by its window first, or remove EMIT",
@@ -386,7 +387,8 @@ pub(crate) fn halves_updates(builder: &Builder<'_>, node: NodeId) -> bool {
     let passes = |node: &StreamNode| {
         node.changes == ChangeKind::Retract && !matches!(node.op, StreamOp::GroupAggregate(_) | StreamOp::NetChanges)
     };
-    builder.plan.upstream(node, passes).any(|node| node.inputs.len() > 1 && node.is_stateful())
+    let joins = |node: &StreamNode| node.inputs.len() > 1 && node.is_stateful() || matches!(node.op, StreamOp::DeltaJoin(_));
+    builder.plan.upstream(node, passes).any(joins)
 }
 
 fn net_changes(builder: &mut Builder<'_>, joined: &Stream) -> NodeId {

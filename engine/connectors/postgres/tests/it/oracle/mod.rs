@@ -105,6 +105,34 @@ fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
     }
 }
 
+#[test]
+fn generated_joins_have_the_rows_of_postgresql_in_every_order_and_strategy() {
+    let server = start();
+    for seed in 0..rounds(1, 20) {
+        let Round { mut generator, tables, _files, .. } = Round::new(&server, seed, 0);
+        let mut query = || {
+            let [x, y, z] = [0; 3].map(|_| TABLES[generator.below(2)]);
+            let [a, b, c, d, e, f] = [0; 6].map(|_| ["i", "j", "id", "n"][generator.below(4)]);
+            let [text, op] = [["k", "s"], ["<=", "<>"]].map(|choices| choices[generator.below(2)]);
+            // All tables have a key with each other, so that every order is possible.
+            format!(
+                "SELECT x.id AS a, y.s AS b, z.d AS c FROM {x} x, {y} y, {z} z
+                 WHERE x.{a} = y.{b} AND y.{c} = z.{d} AND z.{text} = x.{text} AND x.{e} {op} z.{f}"
+            )
+        };
+        let cases = with_answers(&server, (0..6).map(|_| query()).collect());
+        assert!(cases.len() == 6 && cases.iter().any(|(_, rows)| !rows.is_empty()), "seed {seed}");
+        let orders =
+            ["x, y", "y, x", "x, z", "z, x", "y, z", "z, y"].map(|order| ("auto", format!("/*+ JOIN_ORDER({order}) */")));
+        for (strategy, hint) in ["auto", "delta", "pairwise"].map(|strategy| (strategy, String::new())).into_iter().chain(orders)
+        {
+            let hinted = cases.iter().map(|(query, rows)| (query.replace("SELECT", &format!("SELECT {hint}")), rows.clone()));
+            let (tables, cores) = (format!("SET 'join.strategy' = '{strategy}';\n{tables}"), 1 + generator.below(CORES_MAX));
+            assert_eq!(check_job(&tables, &Vec::from_iter(hinted), cores), Ok(()), "seed {seed}, {strategy}, {cores} cores");
+        }
+    }
+}
+
 /// Plan version 1 still has the faults that this comparison is meant to find.
 #[test]
 fn the_same_queries_show_the_faults_of_plan_version_1() {

@@ -1,26 +1,32 @@
-//! Chooses the order of inner joins, before they are planned. A join stores both its inputs, so the order decides how many
-//! intermediate rows a job keeps.
+//! Chooses the order and the strategy of inner joins, before they are planned. A pairwise join stores both its inputs, so the
+//! order decides how many intermediate rows a job keeps. A delta join keeps none, but may need several indexes of an input.
 
 mod facts;
+pub(crate) mod paths;
 mod region;
 mod search;
+mod strategy;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use datafusion::common::TableReference;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{Column, TableReference};
 use datafusion::logical_expr::{Join, LogicalPlan};
 
 use self::facts::{Facts, Tables};
+use self::paths::DeltaRegion;
 use self::region::Region;
 use self::search::Search;
+use self::strategy::Candidate;
 use super::ttl;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::references;
 use crate::expr::rule::Rewritten;
 use crate::normalize::join_order;
+use crate::settings::joins::JoinStrategy;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::tree::Walk;
@@ -29,6 +35,10 @@ use crate::tree::Walk;
 pub(crate) type Inputs = u64;
 /// One join: its left and its right side.
 pub(crate) type Step = [Inputs; 2];
+/// The paths of a delta join: an input, then the others in the order in which its changes look them up.
+pub(crate) type Paths = Vec<Vec<usize>>;
+/// For regions by their position: the paths of a delta join, which are chosen anew if they don't fit; `None` for pairwise joins.
+pub(crate) type Strategies = BTreeMap<usize, Option<Paths>>;
 
 /// The order of one region of a job.
 #[derive(Clone, Debug)]
@@ -42,6 +52,10 @@ pub(crate) struct JoinOrder {
     pub steps: Vec<Step>,
     /// Whether the sizes of its tables could change it.
     pub is_estimated: bool,
+    /// The join that gives its result.
+    pub last: Join,
+    /// Set once it is planned as a delta join.
+    pub paths: Option<Paths>,
 }
 
 /// What tells an input from the others after an edit.
@@ -58,9 +72,13 @@ pub(crate) struct Orderer<'a, 't> {
     tables: Tables<'a>,
     /// The joins that the job's state has, by the position of their region.
     stored: &'a BTreeMap<usize, Vec<Step>>,
+    strategies: &'a Strategies,
     output: String,
     /// How many tables of the current query were placed by a hint.
     hinted: usize,
+    candidates: Vec<Candidate>,
+    /// The joins of the regions that are no candidates.
+    pairwise: HashSet<Join>,
     pub chosen: Vec<JoinOrder>,
     /// For EXPLAIN, by the last join of each region.
     pub reasons: HashMap<Join, Vec<String>>,
@@ -68,9 +86,32 @@ pub(crate) struct Orderer<'a, 't> {
 
 impl<'a, 't> Orderer<'a, 't> {
     /// `rows`: the sizes of the tables that were measured.
-    pub(crate) fn new(builder: &'a Builder<'t>, stored: &'a BTreeMap<usize, Vec<Step>>, rows: &'a BTreeMap<String, u64>) -> Self {
+    pub(crate) fn new(
+        builder: &'a Builder<'t>,
+        stored: &'a BTreeMap<usize, Vec<Step>>,
+        strategies: &'a Strategies,
+        rows: &'a BTreeMap<String, u64>,
+    ) -> Self {
         let tables = Tables { planned: builder.tables.planned, rows, shared: HashMap::new() };
-        Self { builder, tables, stored, output: String::new(), hinted: 0, chosen: Vec::new(), reasons: HashMap::new() }
+        Self {
+            builder,
+            tables,
+            stored,
+            strategies,
+            output: String::new(),
+            hinted: 0,
+            candidates: Vec::new(),
+            pairwise: HashSet::new(),
+            chosen: Vec::new(),
+            reasons: HashMap::new(),
+        }
+    }
+
+    /// After all queries: the regions that become delta joins, each with the reason, by their last join.
+    pub(crate) fn delta_joins(&mut self) -> HashMap<Join, (Rc<DeltaRegion>, String)> {
+        let mut chosen = strategy::choose(std::mem::take(&mut self.candidates), std::mem::take(&mut self.pairwise));
+        chosen.retain(|_| self.builder.joins.strategy == JoinStrategy::Delta || self.builder.uses(PlanRule::DeltaJoins));
+        chosen.into_iter().map(|mut it| (it.joins.swap_remove(0), (Rc::new(it.region), it.reason.unwrap_or_default()))).collect()
     }
 
     /// `query` with its joins in order. It writes `output`, which later queries may read if it `is_shared`.
@@ -146,11 +187,9 @@ impl<'a, 't> Orderer<'a, 't> {
         let best = best.filter(|steps| steps.iter().any(|step| !as_written.contains(step)));
         let best = best.filter(|_| !hinted.is_empty() || self.builder.uses(PlanRule::JoinOrder));
         // The written result also has the keys of its last join, which another order need not carry that far.
-        let needed = || {
-            let columns = written.schema().columns().into_iter().enumerate();
-            columns.filter(|(at, _)| read.is_none_or(|read| read.contains(at))).map(|(_, column)| column).collect()
-        };
-        let ordered = best.as_ref().map(|steps| region.rebuild(steps, needed())).transpose();
+        let columns = written.schema().columns().into_iter().enumerate();
+        let needed = Vec::from_iter(columns.filter(|(at, _)| read.is_none_or(|read| read.contains(at))).map(|(_, it)| it));
+        let ordered = best.as_ref().map(|steps| region.rebuild(steps, needed.clone())).transpose();
         let ordered = ordered.map_err(|e| self.builder.refuse(&e))?;
 
         let (steps, has_rule) = (best.unwrap_or(as_written), self.builder.version.has(PlanRule::JoinOrder));
@@ -163,12 +202,22 @@ impl<'a, 't> Orderer<'a, 't> {
             None if expires => Some("as written, because rows expire".to_owned()),
             None => Some("as written: no other order is known to store much less".to_owned()),
         };
-        let last = ordered.as_ref().map_or(written, |projection| projection.inputs()[0]);
-        if let (Some(why), LogicalPlan::Join(last)) = (why, last) {
+        let joins = self.joins_of(ordered.as_ref().unwrap_or(written));
+        let last = joins.first().cloned().ok_or_else(|| Diagnostic::internal("a region has no join"))?;
+        if let Some(why) = why {
             let known = Some(search.known(&steps, &names)).filter(|known| has_choice && has_rule && !known.is_empty());
             let lines = [Some(format!("join order {}, {why}", spelled(&steps, &names))), known.map(|known| known.join("; "))];
             self.reasons.insert(last.clone(), lines.into_iter().flatten().collect());
         }
+        let delta = match DeltaRegion::new(region, &facts, &names) {
+            _ if expires => Err("rows expire".to_owned()),
+            _ if !hinted.is_empty() => Err("a hint orders the joins".to_owned()),
+            delta => delta,
+        };
+        if let (Err(why), JoinStrategy::Delta) = (&delta, self.builder.joins.strategy) {
+            self.reasons.entry(last.clone()).or_default().push(format!("not a delta join, because {why}"));
+        }
+        self.propose(delta.ok(), joins, &search, &steps, &needed);
         let inputs = names.into_iter().zip(facts).zip(&region.inputs);
         self.chosen.push(JoinOrder {
             output: self.output.clone(),
@@ -178,8 +227,36 @@ impl<'a, 't> Orderer<'a, 't> {
             key_columns: region.key_columns(),
             steps,
             is_estimated: has_choice && has_rule,
+            last,
+            paths: None,
         });
         Ok(ordered)
+    }
+
+    /// The joins of the region that ends in `part`, the last first.
+    fn joins_of(&self, part: &LogicalPlan) -> Vec<Join> {
+        let own = if let LogicalPlan::Join(join) = part { Some(join.clone()) } else { None };
+        let is_projection = own.is_none();
+        let inputs = part.inputs().into_iter().filter(|input| is_projection || region::is_part(input, &self.tables));
+        own.into_iter().chain(inputs.flat_map(|input| self.joins_of(input))).collect()
+    }
+
+    /// Makes the current region a candidate for a delta join, unless the setting or the job's state rules that out.
+    fn propose(&mut self, delta: Option<DeltaRegion>, joins: Vec<Join>, search: &Search<'_>, steps: &[Step], result: &[Column]) {
+        let stored = self.strategies.get(&self.chosen.len());
+        let (delta, reason) = match (self.builder.joins.strategy, stored) {
+            (JoinStrategy::Pairwise, _) | (JoinStrategy::Auto, Some(None)) => (None, None),
+            (JoinStrategy::Delta, _) => (delta, Some("by the setting join.strategy".to_owned())),
+            (JoinStrategy::Auto, stored) => (delta, stored.map(|_| "as stored with the job".to_owned())),
+        };
+        let with_paths = |delta: DeltaRegion| {
+            let paths = stored.and_then(|paths| delta.paths_for(paths.as_ref()?)).or_else(|| delta.paths_for(&search.paths()))?;
+            Some(DeltaRegion { paths, ..delta })
+        };
+        let Some(delta) = delta.and_then(with_paths) else { return self.pairwise.extend(joins) };
+        let mut candidate = Candidate::new(delta, joins, search, steps, result);
+        candidate.reason = reason;
+        self.candidates.push(candidate);
     }
 
     /// The joins that a hint asks for.

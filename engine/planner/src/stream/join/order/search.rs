@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::facts::{Facts, OTHER_SHARE};
 use super::region::{Region, crosses};
-use super::{Inputs, Step, members};
+use super::{Inputs, Paths, Step, members};
 use crate::stream::io::row_keys::exact_column;
 
 /// The rows of a table of unknown size, unless a known one is larger.
@@ -174,6 +174,32 @@ impl<'a> Search<'a> {
             steps[..steps.len() - 1].iter().map(|step| self.join(&mut parts, *step).cost()).sum::<f64>()
         };
         cost(steps) < cost(other) * COST_SHARE_MAX
+    }
+
+    /// The rows that `steps` store: of each input in turn, then of each intermediate result.
+    pub(super) fn stored_rows(&self, steps: &[Step]) -> Vec<(Inputs, f64)> {
+        let mut parts = self.inputs();
+        let mut stored = Vec::from_iter(parts.iter().map(|(input, part)| (*input, part.rows)));
+        stored.extend(steps[..steps.len() - 1].iter().map(|step| (step[0] | step[1], self.join(&mut parts, *step).cost())));
+        stored
+    }
+
+    /// The paths of a delta join. Each takes the lookup with the fewest results next.
+    pub(super) fn paths(&self) -> Paths {
+        let (inputs, mut starts) = (self.inputs(), Vec::from_iter(0..self.facts.len()));
+        starts.sort_by(|a, b| inputs[&(1 << b)].rows.total_cmp(&inputs[&(1 << a)].rows));
+        let path = |start: usize| {
+            let (mut parts, mut joined, mut path): (Parts, Inputs, _) = (inputs.clone(), 1 << start, vec![start]);
+            loop {
+                let reached = parts.keys().copied().filter(|next| *next != joined && self.has_key([joined, *next]));
+                let rated = reached.map(|next| (self.estimate(&parts, [joined, next]).cost(), next));
+                let Some((_, next)) = rated.min_by(|a, b| a.0.total_cmp(&b.0)) else { return path };
+                self.join(&mut parts, [joined, next]);
+                joined |= next;
+                path.extend(members(next));
+            }
+        };
+        starts.into_iter().map(path).collect()
     }
 
     /// What the estimates of `steps` rest on, for EXPLAIN.
