@@ -1,11 +1,13 @@
 //! Latency in process: from the time an event is due to be pushed until the program has its result.
 //!
 //! The loop is open: events are due at a fixed rate whatever the job does, so a stall counts for every event that it delays. One
-//! thread pushes single rows and polls for results; the job has one core. Each has a CPU of its own. The first lines show what
-//! the machine allows: the same loop with a thread that only returns a number.
+//! thread pushes single rows and polls for results; the job has one core. Each has a CPU of its own, except in inline mode.
+//! The first lines show what the machine allows: the same loop with a thread that only returns a number, and with an empty call.
+//! The last column is timed from the push instead, in inline mode, so a stall counts once.
 //!
 //! Usage: `cargo bench --bench latency -- [filter|join|aggregate|window …] [--seconds N] [--rate N] [--mode NAME]`
 
+use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread;
@@ -28,10 +30,11 @@ const WINDOW_US: i64 = 1000;
 const WARM_UP: Duration = Duration::from_secs(1);
 const RATES: [i64; 2] = [1_000, 100_000];
 
-const MODES: [(&str, &str); 3] = [
+const MODES: [(&str, &str); 4] = [
     ("throughput", ""),
     ("latency", "SET 'engine.mode' = 'latency';"),
     ("spinning", "SET 'engine.mode' = 'latency'; SET 'engine.spin' = '10 s';"),
+    ("inline", ""),
 ];
 
 /// Which events a result answers. Its first column is the number of the latest of them.
@@ -61,25 +64,41 @@ fn main() {
     let number = |name: &str| value(name).map(|text| text.parse::<i64>().expect("a whole number"));
     let is_named = |name: &str| args.iter().any(|arg| arg == name);
     let takes_all = !QUERIES.iter().any(|(name, ..)| is_named(name));
-    println!("| query | mode | events/s | p50 µs | p99 | p99.9 | maximum |\n|---|---|---|---|---|---|---|");
+    println!(
+        "| query | mode | events/s | p50 µs | p99 | p99.9 | maximum | p99 from the push |\n|---|---|---|---|---|---|---|---|"
+    );
     let (rates, seconds) = (number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]), number("--seconds").unwrap_or(5));
     for &rate in &rates {
-        print("no job", "spinning", rate, in_thread(|| measure_machine(rate, seconds)));
+        print("no job", "spinning", rate, (in_thread(|| measure_machine(rate, seconds)), Vec::new()));
+        print("empty call", "inline", rate, in_thread(|| measure_empty_call(rate, seconds)));
     }
     for (query, sql, answers) in QUERIES.into_iter().filter(|(name, ..)| takes_all || is_named(name)) {
         for (mode, settings) in MODES.into_iter().filter(|(name, _)| value("--mode").is_none_or(|mode| mode == name)) {
             for &rate in &rates {
-                print(query, mode, rate, in_thread(|| measure(&format!("{settings} {TABLES} {sql}"), answers, rate, seconds)));
+                let sql = format!("{settings} {TABLES} {sql}");
+                print(query, mode, rate, in_thread(|| measure(&sql, mode == "inline", answers, rate, seconds)));
             }
         }
     }
 }
 
-fn print(query: &str, mode: &str, rate: i64, mut latencies: Vec<i64>) {
+/// Times from when events were due, and from their pushes if those return with the results, ns.
+type Latencies = (Vec<i64>, Vec<i64>);
+
+/// An empty list whose memory has been touched, so that page faults don't count.
+fn touched(capacity: i64) -> Vec<i64> {
+    let mut list = black_box(vec![1; capacity as usize]);
+    list.clear();
+    list
+}
+
+fn print(query: &str, mode: &str, rate: i64, (mut latencies, mut calls): Latencies) {
+    calls.sort_unstable();
+    let call = calls.get(calls.len() * 99 / 100).map_or_else(String::new, |ns| format!("{:.1}", *ns as f64 / 1e3));
     latencies.sort_unstable();
     let [p50, p99, p999, most] =
         [0.5, 0.99, 0.999, 1.0].map(|share| latencies[((latencies.len() - 1) as f64 * share) as usize] as f64 / 1e3);
-    println!("| {query} | {mode} | {rate} | {p50:.1} | {p99:.1} | {p999:.0} | {most:.0} |");
+    println!("| {query} | {mode} | {rate} | {p50:.1} | {p99:.1} | {p999:.0} | {most:.0} | {call} |");
 }
 
 /// A run pins its thread, and the next job's threads must not inherit that.
@@ -119,10 +138,26 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
     })
 }
 
-/// The latencies of a run, ns.
-fn measure(sql: &str, answers: Answers, rate: i64, seconds: i64) -> Vec<i64> {
-    let pipeline =
-        Pipeline::builder(sql).pin(true).setting("engine.pin", "always").start().unwrap_or_else(|errors| panic!("{errors}"));
+fn measure_empty_call(rate: i64, seconds: i64) -> Latencies {
+    pin(1);
+    let (mut latencies, mut calls, start) = (touched(rate * seconds), touched(rate * seconds), Instant::now());
+    let now_ns = || start.elapsed().as_nanos() as i64;
+    let call: fn() = || {};
+    for due_ns in (0..rate * seconds).map(|number| number * (1_000_000_000 / rate)) {
+        while now_ns() < due_ns {}
+        let called_ns = now_ns();
+        black_box(call)();
+        let returned_ns = now_ns();
+        latencies.push(returned_ns - due_ns);
+        calls.push(returned_ns - called_ns);
+    }
+    (latencies, calls)
+}
+
+fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64) -> Latencies {
+    let builder = Pipeline::builder(sql);
+    let builder = if is_inline { builder.inline() } else { builder.pin(true).setting("engine.pin", "always") };
+    let pipeline = builder.start().unwrap_or_else(|errors| panic!("{errors}"));
     pin(1);
     let mut results = pipeline.results().expect("a bare query");
     if let Ok(prices) = pipeline.input("prices") {
@@ -135,11 +170,18 @@ fn measure(sql: &str, answers: Answers, rate: i64, seconds: i64) -> Vec<i64> {
     let mut log = Log::new(answers, 1_000_000_000 / rate, first..first + rate * seconds);
     // Events keep coming until the last counted one has its result, even with the longest tick.
     let end = log.counted.end + rate / 4;
+    let mut calls = touched(rate * seconds);
     let (mut next, mut batch, start) = (0, event(&events, 0, 0), Instant::now());
     let now_ns = || start.elapsed().as_nanos() as i64;
     while next < end {
-        if now_ns() >= next * log.period_ns {
+        let pushed_ns = now_ns();
+        if pushed_ns >= next * log.period_ns {
             events.push(batch).expect("a running job");
+            if is_inline && let Some(changes) = results.try_next() {
+                let read_ns = now_ns();
+                log.add(read_ns, &changes.expect("a running job"));
+                calls.extend(log.counted.contains(&next).then_some(read_ns - pushed_ns));
+            }
             next += 1;
             batch = event(&events, next, next * log.period_ns / 1000);
         }
@@ -147,7 +189,7 @@ fn measure(sql: &str, answers: Answers, rate: i64, seconds: i64) -> Vec<i64> {
             log.add(now_ns(), &changes.expect("a running job"));
         }
     }
-    log.latencies
+    (log.latencies, calls)
 }
 
 fn event(events: &Input, number: i64, time_us: i64) -> RecordBatch {
@@ -170,9 +212,7 @@ struct Log {
 
 impl Log {
     fn new(answers: Answers, period_ns: i64, counted: std::ops::Range<i64>) -> Self {
-        // Touch the memory now, so that page faults don't count.
-        let mut latencies = vec![1; (counted.end - counted.start) as usize];
-        latencies.clear();
+        let latencies = touched(counted.end - counted.start);
         Self { answers, period_ns, counted, unanswered: (0..KEYS).collect(), latencies }
     }
 

@@ -10,6 +10,8 @@ pub use crate::checkpoint::{CompletedCheckpoint, CopyScope, Standbys, positions}
 pub use crate::cluster::{NetworkStats, Worker};
 pub use crate::cores::env;
 #[doc(hidden)]
+pub use crate::cores::inline::InlineStep;
+#[doc(hidden)]
 pub use crate::defects;
 pub use crate::exchange::scatter;
 #[doc(hidden)]

@@ -35,6 +35,12 @@ impl Wake {
         }
     }
 
+    /// Makes every notification unpark the thread, for one that parks by itself from now on.
+    pub(crate) fn stay_wakeable(&self) {
+        self.asleep.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
     /// Sleeps until woken or for at most `timeout`, unless `ready` returns true. May return early.
     pub fn sleep(&self, timeout: Duration, ready: impl FnOnce() -> bool) {
         debug_assert!(self.sleeper.get().is_none_or(|thread| thread.id() == thread::current().id()), "only its owner sleeps");

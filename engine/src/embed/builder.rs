@@ -12,6 +12,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_runner::{Restore, StatePolicy, checkpoint_location, checkpoint_options, job_options};
 
 use super::columns::create_table;
+use super::inline;
 use super::input::RECHECK_INTERVAL;
 use super::life::Life;
 use super::pipeline::{Pipeline, on_own_thread};
@@ -47,6 +48,7 @@ pub struct PipelineBuilder {
     output_bytes: usize,
     patience: Duration,
     is_pinned: bool,
+    is_inline: bool,
     changelogs: Vec<String>,
     /// Tables created without a statement, and their rows if given up front.
     tables: Vec<(String, SchemaRef, Option<Vec<RecordBatch>>)>,
@@ -87,6 +89,7 @@ impl PipelineBuilder {
             output_bytes: Self::OUTPUT_BYTES,
             patience: Self::PATIENCE,
             is_pinned: false,
+            is_inline: false,
             changelogs: Vec::new(),
             tables: Vec::new(),
         }
@@ -181,6 +184,16 @@ impl PipelineBuilder {
         self
     }
 
+    /// Runs the job on the thread that pushes: when [`Input::push`](super::Input::push) returns, its results are in the
+    /// subscriptions, and an error that the rows have caused is its result. Watermarks work the same way.
+    ///
+    /// [`start`](Self::start) refuses several cores, [`pin`](Self::pin), a `state.directory`, and sources that the program
+    /// doesn't feed. The job's functions must not call into their own pipeline.
+    pub fn inline(mut self) -> Self {
+        self.is_inline = true;
+        self
+    }
+
     /// Allows the program to retract rows of this in-memory table: see [`InputBatch::weights`](super::InputBatch::weights).
     pub fn changelog(mut self, table: impl Into<String>) -> Self {
         self.changelogs.push(table.into());
@@ -226,7 +239,7 @@ impl PipelineBuilder {
         let made: String = self.tables.iter().map(|(name, schema, _)| create_table(name, schema)).collect();
         let sql = made.clone() + &self.sql;
         let secrets = Secrets::new(self.secrets.clone()).of_job(&sql);
-        let life = Arc::new(Life::new(secrets.clone()));
+        let life = Arc::new(Life::new(secrets.clone(), self.is_inline));
         let tables = Arc::new(Tables::new(life, self.changelogs.clone(), self.input_bytes, self.output_bytes));
         let planner = Planner::new()
             .variables(self.variables.clone())
@@ -236,13 +249,14 @@ impl PipelineBuilder {
             .connectors(self.connectors.clone())
             .program(tables.clone());
         let planner = self.functions.iter().fold(planner, |planner, (name, function)| planner.function(name, function.clone()));
-        let planned = on_own_thread(|| Ok(self.plan(&planner, &made, &sql)))?;
-        let (plan, restored) = planned.map_err(|e| shift_to_user_sql(e, made.len()))?;
+        let planned = on_own_thread(|| Ok(self.plan(&planner, &tables, &made, &sql)))?;
+        let (mut plan, restored) = planned.map_err(|e| shift_to_user_sql(e, made.len()))?;
+        plan.tuning.is_inline = self.is_inline;
         let options = self.job_options(&plan, restored.as_ref());
         for node in &plan.graph.nodes {
             if let (Role::Source(spec), Ok(feed)) = (&node.role, tables.feed(&node.name)) {
                 feed.has_watermark.store(spec.watermark.is_some(), Ordering::Relaxed);
-                feed.is_read_on_core.store(plan.tuning.prefers_latency, Ordering::Relaxed);
+                feed.is_read_on_core.store(plan.tuning.prefers_latency || self.is_inline, Ordering::Relaxed);
             }
         }
         tables.keep_read(|name| plan.graph.nodes.iter().any(|node| node.name == name && matches!(node.role, Role::Source(_))));
@@ -260,10 +274,22 @@ impl PipelineBuilder {
     }
 
     /// Plans `sql`, which begins with the statements `made`. With checkpoints, also prepares their state for the plan.
-    fn plan(&self, planner: &Planner, made: &str, sql: &str) -> Result<(JobPlan, Option<Restored>), Diagnostics> {
+    fn plan(
+        &self,
+        planner: &Planner,
+        tables: &Tables,
+        made: &str,
+        sql: &str,
+    ) -> Result<(JobPlan, Option<Restored>), Diagnostics> {
         let fresh = planner.plan(sql);
         let location = checkpoint_location(self.checkpoint_directory.as_deref(), fresh.as_ref().ok(), planner, sql);
-        let Some(location) = location else { return Ok((fresh?, None)) };
+        let check =
+            |plan: &JobPlan| if self.is_inline { inline::check(plan, &self.job_options(plan, None), tables) } else { Ok(()) };
+        let Some(location) = location else {
+            let plan = fresh?;
+            check(&plan)?;
+            return Ok((plan, None));
+        };
         let previous = |_: &StoredCheckpoint| {
             Ok(self.previous_sql.as_ref().map(|old| PreviousJob::new(planner.clone(), format!("{made}{old}"))))
         };
@@ -271,6 +297,7 @@ impl PipelineBuilder {
         policy.previous = Some(&previous);
         policy.allow_dropped_state = self.allows_dropped_state.then(Vec::new);
         let (restore, plan) = Restore::plan((planner, sql), fresh, WorkingDirectory::open(&location, 1, &|_| {})?, policy)?;
+        check(&plan)?;
         restore.prepare(&plan, &restore.target(&plan, &self.job_options(&plan, None), None)?, &|_| {})?;
         Ok((plan, Some(Restored { working: restore.working, verdicts: restore.verdicts })))
     }

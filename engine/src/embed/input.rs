@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::columns;
+use super::inline::Inline;
 use super::life::Life;
 use super::queue::{Queue, Waiting};
 use crate::batch::{DeltaBatch, Weights, values_bytes};
@@ -50,6 +51,8 @@ pub(super) struct Feed {
     pub(super) is_read_on_core: AtomicBool,
     /// Wakes that core.
     pub(super) reader: OnceLock<Waker>,
+    /// Set if the thread that adds input runs the job.
+    pub(super) inline: OnceLock<Arc<Inline>>,
     /// Fires when everything has been read and no more rows will arrive.
     pub(super) end: End,
     /// Set when the job's source has been opened.
@@ -193,17 +196,22 @@ impl Input {
         &self.feed.columns
     }
 
-    /// Hands rows to the job, and waits while its queue is full. Columns are matched by name, in any order.
+    /// Hands rows to the job, and waits while its queue is full. Columns are matched by name, in any order. An
+    /// [inline](super::PipelineBuilder::inline) pipeline processes them before this returns.
     ///
     /// # Errors
     /// When columns or types don't match the table's, when the input was closed ([`Code::InputClosed`]), or when the job has
     /// failed.
     pub fn push(&self, batch: impl Into<InputBatch>) -> Result<()> {
         let (mut fed, bytes) = self.feed.prepare(batch.into())?;
+        let mut since = None;
         loop {
             match self.feed.offer(fed, bytes, self.feed.bytes_max)? {
                 OfferOutcome::Taken => return Ok(()),
                 OfferOutcome::Full(back) => fed = back,
+            }
+            if let Some(inline) = self.feed.inline.get() {
+                inline.wait_for_reader(*since.get_or_insert_with(Instant::now))?;
             }
             let waiting = self.feed.queue.look();
             if !waiting.has_capacity(self.feed.bytes_max) && !waiting.is_over() {
@@ -236,6 +244,7 @@ impl Input {
             let Some(next) = fed.take() else { return Poll::Ready(Ok(())) };
             // Register the waker first, so that space freed right after the offer wakes this task.
             self.feed.queue.look().remember(cx);
+            self.feed.inline.get().into_iter().for_each(|inline| inline.remember(cx));
             match self.feed.offer(next, bytes, self.feed.bytes_max) {
                 Ok(OfferOutcome::Taken) => Poll::Ready(Ok(())),
                 Ok(OfferOutcome::Full(back)) => {
@@ -341,7 +350,9 @@ pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> R
 impl Feed {
     /// Converts a batch to the table's columns and computes its size in the queue.
     fn prepare(&self, batch: InputBatch) -> Result<(FeedItem, usize)> {
-        let rows = columns::fit(&self.table, &self.columns, &batch.rows)?;
+        // Arrow has checked a batch against its own schema.
+        let fits = *batch.rows.schema_ref() == self.columns;
+        let rows = if fits { batch.rows } else { columns::fit(&self.table, &self.columns, &batch.rows)? };
         let weights = self.weights_of(&rows, batch.weights)?;
         let refuse = |why: String| {
             let message = format!("table `{}`: cannot store the position: {why}", self.table);
@@ -383,12 +394,15 @@ impl Feed {
     }
 
     fn offer(&self, fed: FeedItem, bytes: usize, bytes_max: usize) -> Result<OfferOutcome> {
+        let inline = self.inline.get();
+        let _admitted = inline.map(|inline| inline.admit());
+        let awaits_reader = bytes_max < usize::MAX && inline.is_some_and(|inline| inline.full_outlet().is_some());
         let mut waiting = self.queue.look();
         if waiting.is_over() {
             drop(waiting);
             return Err(self.over());
         }
-        if !waiting.has_capacity(bytes_max) {
+        if awaits_reader || !waiting.has_capacity(bytes_max) {
             return Ok(OfferOutcome::Full(fed));
         }
         match &fed {
@@ -397,7 +411,7 @@ impl Feed {
         };
         waiting.put(fed, bytes);
         self.tell_reader(waiting);
-        Ok(OfferOutcome::Taken)
+        inline.map_or(Ok(()), |inline| inline.run()).map(|()| OfferOutcome::Taken)
     }
 
     fn tell_reader(&self, waiting: MutexGuard<'_, Waiting<FeedItem>>) {
@@ -415,6 +429,8 @@ impl Feed {
         let mut waiting = self.queue.look();
         waiting.is_closed = true;
         self.tell_reader(waiting);
+        // A failure ends the job, whose subscriptions and `wait` report it.
+        drop(self.inline.get().map(|inline| inline.run()));
     }
 
     /// Rejects further rows until the next start.

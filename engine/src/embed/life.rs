@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::connect::Secrets;
 use crate::error::Diagnostic;
-use crate::runtime::Pulse;
+use crate::runtime::{InlineStep, Pulse};
 
 /// Whether the job is running, draining or has ended.
 #[derive(Debug, Default)]
@@ -15,15 +15,20 @@ pub(super) struct Life {
     secrets: Secrets,
     /// The job accepts no more input and is flushing its output.
     is_draining: AtomicBool,
+    pub(super) is_inline: bool,
 }
 
 impl Life {
-    pub(super) fn new(secrets: Secrets) -> Self {
-        Self { secrets, ..Self::default() }
+    pub(super) fn new(secrets: Secrets, is_inline: bool) -> Self {
+        Self { secrets, is_inline, ..Self::default() }
     }
 
     pub(super) fn begin(&self, pulse: Pulse) {
         self.pulse.get_or_init(|| pulse);
+    }
+
+    pub(super) fn run_inline(&self, step: InlineStep) -> InlineStep {
+        self.pulse.get().map_or(step, |pulse| pulse.run_inline(step))
     }
 
     pub(super) fn is_aborted(&self) -> bool {

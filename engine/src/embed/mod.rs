@@ -9,6 +9,7 @@
 mod builder;
 mod changes;
 mod columns;
+mod inline;
 mod input;
 mod life;
 mod outlet;

@@ -17,7 +17,8 @@ use crate::ids::Epoch;
 
 /// How long a blocked job waits for a subscriber.
 const SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The buffer limit while the job drains, so that a program can end the job first and read afterwards.
+/// The buffer limit while the job drains, so that a program can end the job first and read afterwards. It also applies
+/// to an inline job, whose reader may be the thread that runs it; there, a full queue holds up the next push instead.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 
 /// The queue of changes between a sink and its subscription.
@@ -103,6 +104,14 @@ impl Outlet {
         !self.queue.look().has_capacity(self.bytes_max)
     }
 
+    /// May return early.
+    pub(super) fn wait_while_full(&self) {
+        let waiting = self.queue.look();
+        if !waiting.has_capacity(self.bytes_max) {
+            drop(self.queue.wait(waiting, RECHECK_INTERVAL));
+        }
+    }
+
     /// Waits until `is_ready`, or there is no longer a reason to wait.
     fn wait_for_reader<'a>(
         &'a self,
@@ -124,7 +133,8 @@ impl Outlet {
     }
 
     fn has_capacity(&self, waiting: &Waiting<ChangeBatch>) -> bool {
-        waiting.has_capacity(if self.life.is_draining() { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
+        let is_read_later = self.life.is_inline || self.life.is_draining();
+        waiting.has_capacity(if is_read_later { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
     }
 
     fn write(&self, changes: &Changes) -> Result<()> {
@@ -135,7 +145,8 @@ impl Outlet {
 
     fn try_write(&self, changes: &Changes) -> bool {
         let batch = queued(changes);
-        let Some(waiting) = self.queue.try_look().filter(|waiting| self.has_capacity(waiting)) else { return false };
+        let waiting = if self.life.is_inline { Some(self.queue.look()) } else { self.queue.try_look() };
+        let Some(waiting) = waiting.filter(|waiting| self.has_capacity(waiting)) else { return false };
         self.put(waiting, batch);
         true
     }

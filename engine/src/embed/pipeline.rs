@@ -13,6 +13,7 @@ use serde_json::Value;
 use tiderace_runner::Run;
 
 use super::builder::{PipelineBuilder, Restored, no_checkpoint_directory};
+use super::inline::Inline;
 use super::input::{Feed, Input, Start, read_position};
 use super::subscription::Subscription;
 use super::tables::Tables;
@@ -28,7 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The stack size for planning a query, since expression trees are walked recursively. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
 
-/// SQL that runs inside a program, on threads of its own: the program pushes rows in, and reads changes or current rows out.
+/// SQL that runs inside a program, on threads of its own or [inline](PipelineBuilder::inline): the program pushes rows in,
+/// and reads changes or current rows out.
 ///
 /// All methods may be called from any thread. A program may have several pipelines; they share nothing. Dropping one ends it at
 /// once, as [`abort`](Self::abort) does, and leaves no thread behind. Methods that wait block the calling thread: in async code
@@ -40,6 +42,7 @@ pub struct Pipeline {
     checkpoints: Option<CheckpointOptions>,
     patience: Duration,
     restored: Option<Restored>,
+    inline: Option<Arc<Inline>>,
 }
 
 impl Pipeline {
@@ -76,7 +79,11 @@ impl Pipeline {
         let run = Run::start(plan, options, None, None);
         tables.life.begin(run.job.pulse());
         run.job.pulse().call_at_end(Waker::from(tables.clone()));
-        Self { run, tables, checkpoints, patience, restored }
+        let inline = tables.life.is_inline.then(|| Arc::new(Inline::new(&tables, patience)));
+        if let Some(inline) = &inline {
+            tables.feeds().iter().for_each(|feed| _ = feed.inline.set(inline.clone()));
+        }
+        Self { run, tables, checkpoints, patience, restored, inline }
     }
 
     /// What its start has done with the state of each source, stateful operator and sink. Empty without checkpoints.
@@ -93,6 +100,8 @@ impl Pipeline {
                 waiting = feed.queue.wait(waiting, look_again);
             }
         }
+        // The first push shouldn't wait for the start, nor process a backfill.
+        self.inline.as_ref().map_or(Ok(()), |inline| inline.run_within(Duration::MAX))?;
         if self.run.job.is_finished() { self.wait().map(drop) } else { Ok(()) }
     }
 
@@ -167,8 +176,7 @@ impl Pipeline {
                 },
             ));
         };
-        self.flush()?;
-        let (_, batches) = found.snapshot(self.patience)?;
+        let (_, batches) = self.read_views(|| found.snapshot(self.patience))?;
         concat_batches(found.schema(), &batches).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))
     }
 
@@ -180,8 +188,15 @@ impl Pipeline {
     pub fn query(&self, sql: &str) -> Result<RecordBatch> {
         // Plan first, so that an invalid query fails without waiting.
         let query = on_own_thread(|| ViewQuery::plan(&self.run.plan.views, self.run.plan.settings.zone, sql))?;
+        self.read_views(|| query.run(self.patience))
+    }
+
+    fn read_views<T: Send>(&self, read: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         self.flush()?;
-        on_own_thread(|| query.run(self.patience))
+        match &self.inline {
+            Some(inline) => inline.read_views(|| on_own_thread(read)),
+            None => on_own_thread(read),
+        }
     }
 
     /// Waits until all rows and watermarks pushed before the call have been processed: its changes are in the subscriptions and views.
@@ -189,6 +204,10 @@ impl Pipeline {
     /// # Errors
     /// When the job has failed, or doesn't catch up within [`patience`](PipelineBuilder::patience).
     pub fn flush(&self) -> Result<()> {
+        if let Some(inline) = &self.inline {
+            let _admitted = inline.admit();
+            return inline.run();
+        }
         // Each core that doesn't read a table reports once that it is idle.
         let other_cores = self.run.job.progress().cores.len() as u64 - 1;
         let counts = |feed: &Feed| (feed.pushed.load(Ordering::Relaxed), feed.time_reports.load(Ordering::Relaxed) + other_cores);
@@ -277,8 +296,8 @@ impl Pipeline {
     /// # Errors
     /// The job's error, if it failed.
     pub fn finish(&self) -> Result<JobReport> {
-        self.tables.feeds().iter().for_each(|feed| feed.close());
         self.drain();
+        self.tables.feeds().iter().for_each(|feed| feed.close());
         self.wait()
     }
 

@@ -1,5 +1,6 @@
 //! The job's side of an [`Input`](super::Input): one core reads it and tracks the position.
 
+use std::iter;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
@@ -62,6 +63,7 @@ impl FeedSource {
             is_finished: false,
             at: start,
             told: Vec::new(),
+            taken: Vec::new(),
         })
     }
 }
@@ -138,6 +140,8 @@ struct FeedReader {
     at: Start,
     has_moved: bool,
     told: Vec<(SplitId, EventTime)>,
+    /// The batches of one poll; kept for its capacity.
+    taken: Vec<DeltaBatch>,
 }
 
 /// Whether to join a batch with others that have queued up, so that a backlog of single rows drains quickly.
@@ -173,7 +177,6 @@ impl SourceReader for FeedReader {
         if !std::mem::replace(&mut self.is_announced, true) {
             out.push(SourceEvent::SplitOpened(SPLIT));
         }
-        let mut taken = Vec::new();
         let Some(mut waiting) = lock_queue(&self.feed) else { return Ok(SourcePoll::More) };
         let (mut rows, mut bytes) = (0, 0);
         while rows < rows_max.max(1)
@@ -184,7 +187,10 @@ impl SourceReader for FeedReader {
                 FeedItem::Rows(batch, at) => {
                     rows += batch.num_rows();
                     bytes += held_bytes(&batch.rows);
-                    taken.push((batch, at));
+                    self.at.rows += batch.num_rows() as u64;
+                    self.at.at = at.or(self.at.at.take().filter(|_| batch.num_rows() == 0));
+                    self.has_moved = true;
+                    self.taken.push(batch);
                 }
                 FeedItem::Time(time) => {
                     self.told.push((SPLIT, time));
@@ -194,23 +200,18 @@ impl SourceReader for FeedReader {
             }
         }
         let is_over = waiting.is_closed && waiting.is_empty();
-        let is_idle = taken.is_empty() && self.told.is_empty();
+        // An inline core needs no second poll to learn that it has everything.
+        let is_idle = if self.feed.life.is_inline { waiting.is_empty() } else { self.taken.is_empty() && self.told.is_empty() };
         self.feed.queue.tell(waiting);
-        for (batch, at) in &mut taken {
-            self.at.rows += batch.num_rows() as u64;
-            self.at.at = at.take().or(self.at.at.take().filter(|_| batch.num_rows() == 0));
-            self.has_moved = true;
-        }
-        taken.retain(|(batch, _)| batch.num_rows() > 0);
-        for run in taken.chunk_by(|(one, _), (next, _)| is_small(one) && is_small(next)) {
-            let DeltaBatch { rows, weights } = match run {
-                [(batch, _)] => batch.clone(),
-                _ => {
-                    let rows = concat_batches(&self.feed.columns, run.iter().map(|(batch, _)| &batch.rows));
-                    DeltaBatch::append(rows.map_err(Diagnostic::internal)?)
-                }
-            };
-            let rows = project(&rows, &self.schema)?;
+        let mut taken = self.taken.drain(..).filter(|batch| batch.num_rows() > 0).peekable();
+        while let Some(mut batch) = taken.next() {
+            let more: Vec<_> = iter::from_fn(|| taken.next_if(|next| is_small(&batch) && is_small(next))).collect();
+            if !more.is_empty() {
+                let rows = concat_batches(&self.feed.columns, iter::once(&batch).chain(&more).map(|batch| &batch.rows));
+                batch = DeltaBatch::append(rows.map_err(Diagnostic::internal)?);
+            }
+            let DeltaBatch { rows, weights } = batch;
+            let rows = if *rows.schema_ref() == self.schema { rows } else { project(&rows, &self.schema)? };
             out.push(SourceEvent::Rows(SourceBatch { split: SPLIT, rows, weights, rejected: Vec::new() }));
         }
         if is_over {

@@ -145,6 +145,7 @@ impl Program for Tables {
                 has_watermark: AtomicBool::new(false),
                 is_read_on_core: AtomicBool::new(false),
                 reader: OnceLock::new(),
+                inline: OnceLock::new(),
                 end: End::default(),
                 start: OnceLock::new(),
                 life: self.life.clone(),

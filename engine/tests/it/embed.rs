@@ -22,6 +22,7 @@ mod after_a_crash;
 mod changes;
 #[path = "../../examples/current_rows.rs"]
 mod current_rows;
+mod inline;
 
 #[test]
 fn the_examples_run() {

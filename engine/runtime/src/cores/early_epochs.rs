@@ -158,15 +158,37 @@ impl Core {
 
     /// Called when the core has no work: asks for a mark for its input, and returns whether it has begun an early epoch.
     pub(super) fn end_idle_epoch(&mut self, now_us: i64) -> bool {
-        let Some(early) = &mut self.early else { return false };
-        let open = self.nodes.iter().zip(&self.inboxes).filter(|(node, _)| !node.done);
-        let epochs =
-            open.map(|(node, inbox)| if let Stage::Source(source) = &node.stage { source.epoch() } else { inbox.epoch() });
-        let has_begun = early.on_idle(epochs.min(), now_us);
+        let running = self.running_epoch();
+        let has_begun = self.early.as_mut().is_some_and(|early| early.on_idle(running, now_us));
         if has_begun {
             self.control.wake_cores();
         }
         has_begun
+    }
+
+    /// Has the next epoch end early, on a job's only core. Returns it, or `None` while the last early one is running.
+    pub(super) fn end_epoch_now(&mut self) -> Option<Epoch> {
+        let Some(running) = self.running_epoch() else { return Some(Epoch(0)) };
+        let early = self.early.as_mut().filter(|early| running.0 > early.last)?;
+        early.shared.decide_next(early.shared.decided.load(SeqCst), true);
+        early.refresh();
+        early.has_input = false;
+        Some(Epoch(early.last))
+    }
+
+    /// In inline mode, makes a source's last epoch an early one: a caller would otherwise wait for the tick at which the other
+    /// sources end it. Returns whether the source may end its epoch now.
+    pub(super) fn end_with_source(&mut self, at: usize) -> bool {
+        let (Stage::Source(source), Some(early), Some(_)) = (&self.nodes[at].stage, &self.early, &self.control.inline) else {
+            return true;
+        };
+        !source.has_ended() || early.shared.decided.load(SeqCst) >> 1 >= source.epoch().0 || self.end_epoch_now().is_some()
+    }
+
+    /// The earliest epoch of the nodes that have not ended.
+    pub(super) fn running_epoch(&self) -> Option<Epoch> {
+        let open = self.nodes.iter().zip(&self.inboxes).filter(|(node, _)| !node.done);
+        open.map(|(node, inbox)| if let Stage::Source(source) = &node.stage { source.epoch() } else { inbox.epoch() }).min()
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod early_epochs;
 pub mod env;
 pub(crate) mod fan_out;
 mod index_order;
+pub(crate) mod inline;
 pub(crate) mod netting;
 mod open;
 mod pause;
@@ -186,6 +187,9 @@ pub(crate) struct Core {
     progress: CoreProgress,
     idle_us: i64,
     started_us: i64,
+    published_us: i64,
+    /// Off in [inline] mode, where reading the clock takes longer than many calls.
+    times_nodes: bool,
     /// Whether a mark was completed since progress was last published.
     marks_completed: bool,
 }
@@ -203,6 +207,12 @@ impl Core {
 
     /// Runs until everything is done, or the job is aborted. Publishes its progress in any case.
     pub fn run(&mut self, schedule: TickSchedule) -> Result<()> {
+        self.start(schedule);
+        let ran = self.run_turns();
+        ran.and(self.finish())
+    }
+
+    fn start(&mut self, schedule: TickSchedule) {
         for (node, inbox) in self.nodes.iter_mut().zip(&mut self.inboxes) {
             inbox.start_at(schedule.time_us(Epoch(0)));
             if let Stage::Source(source) = &mut node.stage {
@@ -210,41 +220,24 @@ impl Core {
             }
         }
         (self.started_us, self.tick_us) = (self.env.now_us(), schedule.interval_us());
-        let ran = self.run_turns();
+        self.published_us = self.started_us;
+    }
+
+    fn finish(&mut self) -> Result<()> {
         self.control.clone().publish_last(self.id, |snapshot| self.fill(snapshot));
         let busy = self.nodes.iter().map(|node| node.times.busy);
-        ran.and(self.profiler.take().map_or(Ok(()), |profiler| profiler.finish(busy)))
+        self.profiler.take().map_or(Ok(()), |profiler| profiler.finish(busy))
     }
 
     fn run_turns(&mut self) -> Result<()> {
         let mut turn_us = self.env.now_us();
-        let mut published_us = turn_us;
         while !self.control.is_aborted() {
-            self.turn += 1;
-            let each = lane_bytes_max(self.state.shard.budget_bytes(), self.used_bytes(), self.exchange.lane_count());
-            let is_any_paused = self.update_pauses(turn_us);
-            self.lane_bytes_max = if self.multiplies() || is_any_paused { 1 } else { each.clamp(1, self.edge_bytes_max.max(1)) };
             let idle_before = self.idle_us;
-            let mut worked = self.exchange.pump(&mut self.inboxes)?;
-            worked |= self.run_nodes()?;
-            worked |= self.poll_sources(turn_us)?;
-            worked |= self.cut_marks(turn_us)?;
-            worked |= self.state.turn()?;
-            worked |= self.release_pieces(worked, turn_us)?;
-            // After the nodes have run, or one that has completed an early epoch might seem to have passed the cut.
-            worked |= self.learn_of_early_epoch();
-            worked |= self.advance_checkpoint()?;
-            worked = worked || self.end_idle_epoch(turn_us);
-            if self.marks_completed || turn_us - published_us >= PUBLISH_US_MAX {
-                published_us = turn_us;
-                self.marks_completed = false;
-                self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
-            }
-            let is_loading = self.nodes.iter().any(|node| node.waits_since_us.is_some() && !node.stage.is_woken());
-            if is_loading || self.state.shard.is_capture_waiting() {
+            let worked = self.turn(turn_us)?;
+            if self.is_loading() {
                 self.state.poll_loads(!worked);
             } else if !worked {
-                if self.is_done() && self.checkpoints.as_ref().is_none_or(CoreCheckpoints::is_over) {
+                if self.has_ended() {
                     break;
                 }
                 self.sleep();
@@ -255,6 +248,47 @@ impl Core {
             turn_us = now_us;
         }
         Ok(())
+    }
+
+    fn begin_turn(&mut self, now_us: i64) {
+        self.turn += 1;
+        let each = lane_bytes_max(self.state.shard.budget_bytes(), self.used_bytes(), self.exchange.lane_count());
+        let is_any_paused = self.update_pauses(now_us);
+        self.lane_bytes_max = if self.multiplies() || is_any_paused { 1 } else { each.clamp(1, self.edge_bytes_max.max(1)) };
+    }
+
+    /// Does a bounded amount of each kind of work; returns whether there was any.
+    fn turn(&mut self, now_us: i64) -> Result<bool> {
+        self.begin_turn(now_us);
+        let mut worked = self.exchange.pump(&mut self.inboxes)?;
+        worked |= self.run_nodes()?;
+        worked |= self.poll_sources(now_us)?;
+        worked |= self.cut_marks(now_us)?;
+        worked |= self.state.turn()?;
+        worked |= self.release_pieces(worked, now_us)?;
+        // After the nodes have run, or one that has completed an early epoch might seem to have passed the cut.
+        worked |= self.learn_of_early_epoch();
+        worked |= self.advance_checkpoint()?;
+        worked = worked || self.end_idle_epoch(now_us);
+        if self.marks_completed || now_us - self.published_us >= PUBLISH_US_MAX {
+            self.publish(now_us);
+        }
+        Ok(worked)
+    }
+
+    fn publish(&mut self, now_us: i64) {
+        (self.published_us, self.marks_completed) = (now_us, false);
+        self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
+    }
+
+    /// Whether something waits for state, which must be polled.
+    fn is_loading(&self) -> bool {
+        self.nodes.iter().any(|node| node.waits_since_us.is_some() && !node.stage.is_woken())
+            || self.state.shard.is_capture_waiting()
+    }
+
+    fn has_ended(&mut self) -> bool {
+        self.is_done() && self.checkpoints.as_ref().is_none_or(CoreCheckpoints::is_over)
     }
 
     /// Sends gathered rows to readers that have nothing else to do, unless more rows are likely to join them soon.
@@ -459,12 +493,12 @@ impl Core {
             may_wait,
             rows: &mut node.accounts,
         };
-        let began = Instant::now();
+        let began = self.times_nodes.then(Instant::now);
         let progress = work(&mut node.stage, &mut cx, &mut self.out)
             .map_err(|failure| at_node(failure, stage_name(&node.stage), &node.name))?;
         let change = (self.state.shard.used_bytes() + node.stage.netted_bytes()) as i64 - used as i64;
         node.state_bytes += change;
-        node.times.busy += began.elapsed();
+        node.times.busy += began.map_or(Duration::ZERO, |began| began.elapsed());
         node.times.waiting.set_running(progress == Progress::Waiting);
         if let Some(profiler) = &mut self.profiler {
             profiler.note_state(at, node.state_bytes);
@@ -574,12 +608,12 @@ impl Core {
             self.current = at;
             let node = &mut self.nodes[at];
             let Stage::Source(source) = &mut node.stage else { continue };
-            let began = Instant::now();
+            let began = self.times_nodes.then(Instant::now);
             let polled = source
                 .poll(now_us, &mut *self.env, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
-                node.times.busy += began.elapsed();
+                node.times.busy += began.map_or(Duration::ZERO, |began| began.elapsed());
                 worked = true;
                 self.early.iter_mut().for_each(EarlyEpochs::note_input);
                 (node.rows_in, node.bytes_in) = source.read();
@@ -613,6 +647,9 @@ impl Core {
         while std::mem::take(&mut has_cut) {
             for at in 0..self.nodes.len() {
                 let Some(epoch) = self.due_epoch(at, now_us) else { continue };
+                if !self.end_with_source(at) {
+                    continue;
+                }
                 let is_early = self.early.as_mut().is_some_and(|early| early.claim(epoch));
                 let Stage::Source(source) = &mut self.nodes[at].stage else { continue };
                 if is_early {
@@ -636,9 +673,9 @@ impl Core {
             })
     }
 
-    fn sleep(&mut self) {
-        let before_us = self.env.now_us();
-        let mut until_us = before_us.saturating_add(SLEEP_US_MAX).min(self.early.as_ref().map_or(i64::MAX, EarlyEpochs::due_us));
+    /// When an idle core must run again, µs.
+    fn due_us(&self, now_us: i64) -> i64 {
+        let mut until_us = now_us.saturating_add(SLEEP_US_MAX).min(self.early.as_ref().map_or(i64::MAX, EarlyEpochs::due_us));
         for node in &self.nodes {
             until_us = until_us.min(node.pause.until_us().unwrap_or(i64::MAX));
             if let Stage::Source(source) = &node.stage
@@ -650,6 +687,12 @@ impl Core {
                 until_us = until_us.min(source.retry_at_us().unwrap_or(i64::MAX));
             }
         }
+        until_us
+    }
+
+    fn sleep(&mut self) {
+        let before_us = self.env.now_us();
+        let until_us = self.due_us(before_us);
         let Self { env, control, exchange, nodes, inboxes, id, checkpoints, early, .. } = self;
         let stopped = control.is_stopped();
         let mut ready = || {

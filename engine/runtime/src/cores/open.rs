@@ -201,7 +201,8 @@ impl Core {
         // Workers would need a round trip to agree on an epoch. Files and job tests end epochs by their own rules.
         let follows_clock = paces.iter().all(|pace| *pace == Pace::Clock)
             && !nodes.iter().any(|node| matches!(&node.stage, Stage::Source(source) if source.keeps_time()));
-        let has_early_epochs = plan.tuning.prefers_latency && plan.placement.workers == 1 && follows_clock;
+        let has_early_epochs =
+            (plan.tuning.prefers_latency || plan.tuning.is_inline) && plan.placement.workers == 1 && follows_clock;
         Ok(Self {
             id,
             control: plan.control.clone(),
@@ -230,6 +231,8 @@ impl Core {
             progress: CoreProgress::default(),
             idle_us: 0,
             started_us: 0,
+            published_us: 0,
+            times_nodes: !plan.tuning.is_inline,
             marks_completed: false,
         })
     }

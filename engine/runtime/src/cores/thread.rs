@@ -11,6 +11,7 @@ use tiderace_protocol::{Command, Ending};
 
 use crate::cluster::Seat;
 use crate::cores::affinity::{Cpu, prefer_node};
+use crate::cores::inline::InlineCore;
 use crate::cores::{Core, CorePlan, LoadedCore};
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Links;
@@ -34,6 +35,21 @@ pub(crate) struct CoreThread {
     pub cpu: Option<Cpu>,
 }
 
+/// Calls `work`. Its error or panic fails the job.
+pub(super) fn guarded<T>(core: &mut Core, work: impl FnOnce(&mut Core) -> Result<T>) -> Option<T> {
+    let (failure, record) = match catch_unwind(AssertUnwindSafe(|| work(core))) {
+        Ok(Ok(done)) => return Some(done),
+        Ok(Err(failure)) => (failure, core.refused()),
+        Err(panic) => {
+            let (kind, node) = core.current();
+            let (failure, text) = panicked_over_rows(&*panic);
+            (at_node(failure, kind, node), text)
+        }
+    };
+    core.control.fail_by(failure, record);
+    None
+}
+
 impl CoreThread {
     pub fn spawn(self, job: &str, links: Links) -> Result<JoinHandle<()>> {
         let (id, running) = (links.core(), self.running.clone());
@@ -41,6 +57,7 @@ impl CoreThread {
         let thread = thread::Builder::new().name(format!("{job}-core{id}")).stack_size(STACK_BYTES).spawn(move || {
             self.control.wake(id).attach();
             self.run(links);
+            self.control.inline.iter().for_each(InlineCore::end);
             if self.running.fetch_sub(1, Ordering::Release) == 1 {
                 self.control.wake_at_end();
             }
@@ -62,14 +79,12 @@ impl CoreThread {
         };
         // No row flows before every node is open on every core of every worker.
         let Some(schedule) = self.wait(id, || gate.schedule.get()) else { return };
-        match catch_unwind(AssertUnwindSafe(|| core.run(*schedule))) {
-            Ok(Ok(())) => self.report_end(plan),
-            Ok(Err(failure)) => control.fail_by(failure, core.refused()),
-            Err(panic) => {
-                let (kind, node) = core.current();
-                let (failure, text) = panicked_over_rows(&*panic);
-                control.fail_by(at_node(failure, kind, node), text);
-            }
+        let ended = match &control.inline {
+            Some(inline) => inline.host(core, *schedule).and_then(|mut core| guarded(&mut core, Core::finish)),
+            None => guarded(&mut core, |core| core.run(*schedule)),
+        };
+        if ended.is_some() {
+            self.report_end(plan);
         }
     }
 

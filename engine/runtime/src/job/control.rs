@@ -13,6 +13,7 @@ use tiderace_base::sync::lock;
 use crate::checkpoint::CheckpointMeter;
 use crate::cluster::Placement;
 use crate::connect::RunFlags;
+use crate::cores::inline::InlineCore;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::feed::Router;
 use crate::ids::CoreId;
@@ -59,6 +60,8 @@ pub struct Control {
     blocks_read: Arc<AtomicU64>,
     pub(crate) checkpoints: CheckpointMeter,
     pub(crate) feed: Arc<Router>,
+    /// Set if callers run the core.
+    pub(crate) inline: Option<InlineCore>,
     /// Called when the last core ends.
     at_end: Mutex<Vec<Waker>>,
 }
@@ -84,6 +87,7 @@ impl Control {
             blocks_read: Arc::default(),
             checkpoints: CheckpointMeter::default(),
             feed: Arc::new(Router::new(placement)),
+            inline: None,
             at_end: Mutex::default(),
         }
     }

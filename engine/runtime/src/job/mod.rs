@@ -32,6 +32,7 @@ use crate::cluster::{Monitor, NetworkStats, Peers, Placement, Seat, Worker};
 use crate::connect::ConnectorStatus;
 use crate::cores::affinity::cpus_for;
 use crate::cores::alignment::Alignment;
+use crate::cores::inline::InlineCore;
 use crate::cores::state::BUDGET_BYTES_MIN;
 use crate::cores::thread::CoreThread;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
@@ -116,8 +117,10 @@ impl Job {
         if placement.workers > 1 {
             graph.route_for_workers(options.checkpoints.is_some());
         }
+        let mut control = Control::new(&options.name, placement);
+        control.inline = (tuning.is_inline && placement.cores() == 1).then(InlineCore::default);
         let mut job = Self {
-            control: Arc::new(Control::new(&options.name, placement)),
+            control: Arc::new(control),
             seat: Arc::new(worker.map_or_else(Seat::alone, Worker::next_seat)),
             is_member: worker.is_some(),
             peers: None,
@@ -318,6 +321,7 @@ impl Job {
     /// The job's progress, as of each core's last mark.
     #[must_use]
     pub fn progress(&self) -> JobProgress {
+        self.control.inline.iter().for_each(InlineCore::publish);
         let snapshots = without_idle(self.control.snapshots());
         let mut nodes = Vec::with_capacity(self.graph.nodes.len());
         for (at, node) in self.graph.nodes.iter().enumerate() {

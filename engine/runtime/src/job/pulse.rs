@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
+use crate::cores::inline::InlineStep;
 use crate::error::Diagnostic;
 use crate::job::control::Control;
 
@@ -15,6 +16,11 @@ pub struct Pulse {
 }
 
 impl Pulse {
+    /// Runs an inline job on this thread, from `step` on and as far as it gets without waiting.
+    pub fn run_inline(&self, step: InlineStep) -> InlineStep {
+        self.control.inline.as_ref().map_or(InlineStep::Ended, |inline| inline.run(&self.control, step))
+    }
+
     /// Whether all threads of the job must exit immediately.
     pub fn is_aborted(&self) -> bool {
         self.control.is_aborted()

@@ -31,6 +31,9 @@ pub struct Tuning {
     pub clock_use: ClockUse,
     /// The time of a checkpoint that the job's clock needn't resume from, in seconds since 1970.
     pub reset_time_s: Option<i64>,
+    /// Whether the threads that feed the job run its only core.
+    #[doc(hidden)]
+    pub is_inline: bool,
 }
 
 impl Tuning {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 
+use super::SourceStage;
 use crate::connect::SourceReader;
 use crate::ids::CoreId;
 use crate::job::control::Control;
@@ -21,7 +22,10 @@ impl Wake for Signal {
 
     fn wake_by_ref(self: &Arc<Self>) {
         self.is_set.store(true, Ordering::Release);
-        self.control.wake_core(self.core);
+        // Whoever feeds an inline core runs it next.
+        if self.control.inline.is_none() {
+            self.control.wake_core(self.core);
+        }
     }
 }
 
@@ -30,6 +34,13 @@ pub(super) struct CoreWaker {
     signal: Arc<Signal>,
     /// The reader's last poll was idle, and the source hasn't been held back since.
     pub is_waiting: bool,
+}
+
+impl SourceStage {
+    /// Whether it has taken all input that its reader has announced. A reader without a waker announces none.
+    pub fn is_drained(&self) -> bool {
+        self.has_ended() || self.waker.as_ref().is_none_or(|waker| waker.is_waiting && !waker.has_news())
+    }
 }
 
 impl CoreWaker {
