@@ -236,9 +236,15 @@ impl Comparison<'_> {
         }
     }
 
+    /// The old nodes whose state or rows a new one takes.
+    fn taken(&self) -> impl Iterator<Item = usize> {
+        let copied = self.backfills.iter().filter_map(|it| if let Backfill::Copy { from, .. } = it { Some(*from) } else { None });
+        self.decisions.values().filter_map(|decision| decision.from).chain(copied)
+    }
+
     /// The old nodes whose state the new plan can compute again.
     fn derivable(&self) -> BTreeSet<usize> {
-        let kept: BTreeSet<usize> = self.decisions.values().filter_map(|decision| decision.from).collect();
+        let kept: BTreeSet<usize> = self.taken().collect();
         let mut derivable = BTreeSet::new();
         for entry in self.old.entries().filter(|entry| !entry.descriptor.inputs.is_empty() && !entry.descriptor.depends_on_time) {
             let is_known =
@@ -253,7 +259,7 @@ impl Comparison<'_> {
     /// The verdicts on old nodes without a successor, and whether one of them is a sink.
     fn dropped(&self, partners: &BTreeMap<usize, Partner>) -> (Vec<OperatorVerdict>, bool) {
         let succeeded = partners.values().filter_map(|partner| if let Partner::Own(old) = partner { Some(*old) } else { None });
-        let succeeded: BTreeSet<usize> = succeeded.chain(self.decisions.values().filter_map(|decision| decision.from)).collect();
+        let succeeded: BTreeSet<usize> = succeeded.chain(self.taken()).collect();
         let left: Vec<&Entry> = self.old.entries().filter(|old| !succeeded.contains(&old.node) && !old.is_repeated).collect();
         let derivable = if left.is_empty() { BTreeSet::new() } else { self.derivable() };
         let is_replaced = |old: &Entry| self.new.entries().any(|new| self.decisions[&new.node].replays && new.shares_output(old));

@@ -4,9 +4,10 @@ use super::Verdict;
 use super::compare::{Comparison, Decision};
 use super::outline::Entry;
 use super::pairing::Partner;
+use super::term::{Column, widens};
 use crate::runtime::restore::{Backfill, Origin};
 use crate::state::InputEdit;
-use crate::stream::op::DeltaJoinOp;
+use crate::stream::op::{DeltaJoinOp, StreamOp};
 
 impl Comparison<'_> {
     /// Gives each index of an input the old one with its key, or else the rows of the first.
@@ -20,6 +21,24 @@ impl Comparison<'_> {
             self.origins[index] =
                 same.map_or_else(|| Origin::Converted(before.node, edit.clone()), |(from, _)| Origin::Kept(from));
         }
+    }
+
+    /// Fills an input of a pairwise join from an old index of the same rows, as when a delta join gets a time to live.
+    pub(super) fn copy_of_index(&self, entry: &Entry, input: usize) -> Option<Backfill> {
+        let wanted = &entry.descriptor.inputs[input];
+        if !matches!(self.new.node(entry.node).op, StreamOp::Join(_)) || self.restarted_origin(wanted).is_some() {
+            return None;
+        }
+        let indexes = self.old.entries().filter(|old| matches!(self.old.node(old.node).op, StreamOp::Index { .. }));
+        indexes.filter(|old| !self.stored.incomplete.contains_key(&old.node)).find_map(|old| {
+            let stored =
+                old.descriptor.inputs.first().filter(|it| it.rows() == wanted.rows() && it.retracts == wanted.retracts)?;
+            let source = |new: &Column| {
+                stored.columns.iter().position(|it| it.term == new.term && widens(it.data_type(), new.data_type()))
+            };
+            let columns = Vec::from_iter(wanted.columns.iter().map(source));
+            (!columns.contains(&None)).then_some(Backfill::Copy { node: entry.node, input, from: old.node, columns })
+        })
     }
 
     /// A join with the same rows and conditions goes on. Any other emits its whole result.

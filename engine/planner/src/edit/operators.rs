@@ -263,10 +263,12 @@ impl Comparison<'_> {
                 ..decision
             };
         }
-        let (mut filled, mut is_incomplete) = (Vec::new(), false);
+        let (mut filled, mut copies, mut is_incomplete) = (Vec::new(), Vec::new(), false);
         for (at, input) in descriptor.inputs.iter().enumerate() {
+            let copy = self.copy_of_index(entry, at);
             match self.history(input) {
                 History::Ahead => {}
+                History::Gone if copy.is_some() => copies.extend(copy),
                 History::Stored if is_buffer || !descriptor.depends_on_time => filled.push(at),
                 History::Stored | History::Gone if input.retracts => {
                     let reason = format!(
@@ -278,7 +280,8 @@ impl Comparison<'_> {
                 History::Stored | History::Gone => is_incomplete = true,
             }
         }
-        let replays = !filled.is_empty() || self.inputs_of(entry).any(|(_, input)| input.replays);
+        let replays = !filled.is_empty() || !copies.is_empty() || self.inputs_of(entry).any(|(_, input)| input.replays);
+        self.backfills.extend(copies);
         filled.into_iter().for_each(|input| self.insert(entry.node, input));
         // Rows that are sent again are late for it.
         let decision = if is_incomplete || replays && descriptor.depends_on_time && !is_buffer {

@@ -43,8 +43,8 @@ pub(super) struct BackfillWriter<'a> {
 enum Step<'a> {
     Route(&'a Route),
     Operator(Box<dyn Operator>, Box<RowAccounts>),
-    /// Negates the rows, and gives them these columns.
-    Retract(&'a [Option<usize>], &'a SchemaRef),
+    Columns(&'a [Option<usize>], &'a SchemaRef),
+    Negate,
 }
 
 impl Step<'_> {
@@ -86,19 +86,25 @@ impl<'a> BackfillWriter<'a> {
         self.gathered = None;
     }
 
-    /// Adds a stored core's part of a [`Backfill::Retract`].
-    pub fn add_retractions(&mut self, backfill: &Backfill, core: &mut CoreImage, old: &Graph, new: &Graph) -> Result<()> {
-        let Backfill::Retract { node, input, path, columns, route } = backfill else { return Ok(()) };
-        let Some((first, rest)) = path.split_first() else { return Ok(()) };
-        let mut steps = Vec::new();
-        for at in rest {
-            steps.extend(operator_step(old, *at, core)?);
+    /// Adds a stored core's part of a [`Backfill::Retract`] or a [`Backfill::Copy`].
+    pub fn add_stored_rows(&mut self, backfill: &Backfill, core: &mut CoreImage, old: &Graph, new: &Graph) -> Result<()> {
+        let Some(first) = backfill.stored_source() else { return Ok(()) };
+        let (node, input) = backfill.target();
+        let edge = &new.nodes[node].inputs[input];
+        let (schema, mut steps) = (&new.nodes[edge.from.0 as usize].schema, Vec::new());
+        match backfill {
+            Backfill::Retract { path, columns, route, .. } => {
+                for at in &path[1..] {
+                    steps.extend(operator_step(old, *at, core)?);
+                }
+                steps.extend([Step::Columns(columns, schema), Step::Negate, Step::Route(route)]);
+            }
+            Backfill::Copy { columns, .. } => steps.extend([Step::Columns(columns, schema), Step::Route(&edge.route)]),
+            Backfill::Insert { .. } => {}
         }
-        let schema = &new.nodes[new.nodes[*node].inputs[*input].from.0 as usize].schema;
-        steps.extend([Step::Retract(columns, schema), Step::Route(route)]);
         // The stored core may be gone, and rows that aren't routed can go to any.
         let place = usize::from(core.id.0) % self.owners.cores();
-        self.add_snapshot(core, old, *first, place, &mut steps, (*node, *input))
+        self.add_snapshot(core, old, first, place, &mut steps, (node, input))
     }
 
     /// Adds a new core's part of a [`Backfill::Insert`].
@@ -184,9 +190,10 @@ impl<'a> BackfillWriter<'a> {
                     }),
                 }
             }
-            Step::Retract(columns, schema) => {
+            Step::Negate => self.pass(rest, core, DeltaBatch::new(batch.rows, batch.weights.negated()), to),
+            Step::Columns(columns, schema) => {
                 let rows = with_columns(&batch.rows, columns, schema).map_err(failed)?;
-                self.pass(rest, core, DeltaBatch::new(rows, batch.weights.negated()), to)
+                self.pass(rest, core, DeltaBatch::new(rows, batch.weights), to)
             }
             Step::Operator(operator, accounts) => {
                 run_epoch(&mut **operator, accounts, batch, &mut |batch| self.pass(rest, core, batch, to))

@@ -42,6 +42,17 @@ pub enum Backfill {
         /// Its input.
         input: usize,
     },
+    /// The current rows of a stateful node of the stored plan.
+    Copy {
+        /// The reader.
+        node: usize,
+        /// Its input.
+        input: usize,
+        /// The stored node.
+        from: usize,
+        /// Its column for each column of the input.
+        columns: Vec<Option<usize>>,
+    },
     /// The rows that the stored plan had sent there, negated.
     Retract {
         /// The reader.
@@ -82,9 +93,18 @@ impl Origin {
 }
 
 impl Backfill {
+    /// The node of the stored plan whose rows it reads.
+    pub(super) fn stored_source(&self) -> Option<usize> {
+        match self {
+            Self::Insert { .. } => None,
+            Self::Copy { from, .. } => Some(*from),
+            Self::Retract { path, .. } => path.first().copied(),
+        }
+    }
+
     /// The node and its input.
     pub(super) fn target(&self) -> (usize, usize) {
-        let (Self::Insert { node, input } | Self::Retract { node, input, .. }) = self;
+        let (Self::Insert { node, input } | Self::Copy { node, input, .. } | Self::Retract { node, input, .. }) = self;
         (*node, *input)
     }
 }

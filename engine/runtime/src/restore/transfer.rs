@@ -61,12 +61,8 @@ impl<'a> Transfer<'a> {
         let (graph, migration) = (self.graph, self.migration);
         let mut from = CoreImage::load(self.stored, core, self.old, &self.target.scratch, self.shares)?;
         // First, as a node's tables are dropped once they are moved.
-        for backfill in &migration.backfills {
-            if let Backfill::Retract { path, .. } = backfill
-                && let Some(first) = path.first()
-            {
-                self.backfills.gather_sources(&mut from, self.old, *first)?;
-            }
+        for source in migration.backfills.iter().filter_map(Backfill::stored_source) {
+            self.backfills.gather_sources(&mut from, self.old, source)?;
         }
         // A core keeps its keys if nothing about their routing changes.
         let stays = self.cores.get(core).is_some_and(|new| new.owners.routes_like(&from.owners));
@@ -93,16 +89,15 @@ impl<'a> Transfer<'a> {
         }
         // Last, as opening an operator may change its tables.
         for backfill in &migration.backfills {
-            self.backfills.add_retractions(backfill, &mut from, self.old, graph)?;
+            self.backfills.add_stored_rows(backfill, &mut from, self.old, graph)?;
         }
         Ok(())
     }
 
     /// Whether a stored node's tables are read again after those of the new node `at` are made.
     fn is_needed_after(&self, old: usize, at: usize) -> bool {
-        let is_retracted = |backfill: &Backfill| matches!(backfill, Backfill::Retract { path, .. } if path.first() == Some(&old));
         self.migration.nodes[at + 1..].iter().any(|later| later.old() == Some(old))
-            || self.migration.backfills.iter().any(is_retracted)
+            || self.migration.backfills.iter().any(|backfill| backfill.stored_source() == Some(old))
     }
 
     fn move_operator(&mut self, from: &mut CoreImage, transit: &mut CoreState, at: usize, stays: bool) -> Result<()> {

@@ -95,6 +95,22 @@ fn a_join_on_other_keys_is_rebuilt_from_the_indexes() {
 }
 
 #[test]
+fn joins_that_become_pairwise_get_the_rows_of_the_indexes() {
+    for (changelogs, setting) in [(&NAMES[..0], "'join.state-ttl' = '1 d'"), (&NAMES[..], "'join.strategy' = 'pairwise'")] {
+        let job = EditedJob::new(changelogs);
+        let run = job.start(&(tables() + ONE_KEY), 2);
+        for name in NAMES {
+            run.insert(name, &[rows(1, 1..2), rows(2, 2..3)].concat());
+        }
+        run.stop();
+        let run = job.start(&format!("SET {setting}; {} {ONE_KEY}", tables()), 3);
+        assert!(!run.0.explain().contains("DeltaJoin#"));
+        run.insert("c", &rows(2, 4..5));
+        assert_eq!(run.view("v"), ["1 1 1", "2 2 2", "2 2 4"]);
+    }
+}
+
+#[test]
 fn the_delete_of_an_unknown_row_fails_or_is_ignored_as_consistency_says() {
     for (table, consistency) in [("a", "strict"), ("c", "strict"), ("a", "lenient"), ("c", "lenient")] {
         let job = EditedJob::new(&NAMES);

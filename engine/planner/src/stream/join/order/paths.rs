@@ -40,6 +40,13 @@ pub(crate) struct DeltaInput {
     keys: Vec<Vec<usize>>,
 }
 
+impl DeltaInput {
+    pub(super) fn is_unique(&self, key: &[usize]) -> bool {
+        let columns = Vec::from_iter(key.iter().filter_map(|at| exact_column(&self.columns[*at], self.plan.schema())));
+        self.keys.iter().any(|unique| unique.iter().all(|column| columns.contains(column)))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Path {
     pub start: usize,

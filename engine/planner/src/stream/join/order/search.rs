@@ -176,11 +176,15 @@ impl<'a> Search<'a> {
         cost(steps) < cost(other) * COST_SHARE_MAX
     }
 
-    /// The rows that `steps` store: of each input in turn, then of each intermediate result.
-    pub(super) fn stored_rows(&self, steps: &[Step]) -> Vec<(Inputs, f64)> {
-        let mut parts = self.inputs();
-        let mut stored = Vec::from_iter(parts.iter().map(|(input, part)| (*input, part.rows)));
-        stored.extend(steps[..steps.len() - 1].iter().map(|step| (step[0] | step[1], self.join(&mut parts, *step).cost())));
+    /// The rows that `steps` store for each of their sides, and whether each has a key of its own.
+    pub(super) fn stored_rows(&self, steps: &[Step]) -> BTreeMap<Inputs, (f64, bool)> {
+        let (mut parts, mut stored) = (self.inputs(), BTreeMap::new());
+        for &[left, right] in steps {
+            stored.extend(
+                [(left, right), (right, left)].map(|(own, other)| (own, (parts[&own].cost(), self.finds_one(other, own)))),
+            );
+            self.join(&mut parts, [left, right]);
+        }
         stored
     }
 

@@ -10,9 +10,14 @@ use super::search::Search;
 use super::{Inputs, Step};
 
 /// What a stored row, a value of fixed width, and any other value are taken to need.
-const ROW_BYTES: f64 = 8.0;
+const ROW_BYTES: f64 = 2.0;
 const NUMBER_BYTES: f64 = 4.0;
 const TEXT_BYTES: f64 = 24.0;
+/// What storage adds to each record. An index has one for each key; a pairwise join has another, which both sides share.
+const RECORD_BYTES: f64 = 48.0;
+const PAIRWISE_RECORDS_PER_KEY: f64 = 2.0;
+/// For a key that isn't unique.
+const ROWS_PER_KEY: f64 = 4.0;
 /// A delta join does more lookups, and delays some results by a tick, so it must store at most this share.
 const BYTES_SHARE_MAX: f64 = 0.9;
 
@@ -24,8 +29,7 @@ pub(super) struct Candidate {
     /// Why it is a delta join, if that is decided.
     pub reason: Option<String>,
     pairwise_bytes: f64,
-    /// The size of one index of each input.
-    input_bytes: Vec<f64>,
+    index_bytes: Vec<f64>,
 }
 
 impl Candidate {
@@ -43,13 +47,20 @@ impl Candidate {
             columns.extend(region.conditions.iter().filter(|(_, read)| read & !part != 0).flat_map(|(it, _)| region.read_by(it)));
             ROW_BYTES + columns.into_iter().filter(is_inside).map(bytes).sum::<f64>()
         };
-        let stored = Vec::from_iter(search.stored_rows(steps).into_iter().map(|(part, rows)| rows * row_bytes(part)));
-        let (pairwise_bytes, input_bytes) = (stored.iter().sum(), stored[..region.inputs.len()].to_vec());
-        Self { region, joins, reason: None, pairwise_bytes, input_bytes }
+        let stored = search.stored_rows(steps);
+        let side_bytes = |part: Inputs, records_per_key: f64, is_unique: bool| {
+            stored[&part].0 * (row_bytes(part) + RECORD_BYTES * records_per_key / if is_unique { 1.0 } else { ROWS_PER_KEY })
+        };
+        let pairwise_bytes =
+            stored.iter().map(|(part, (_, is_unique))| side_bytes(*part, PAIRWISE_RECORDS_PER_KEY, *is_unique)).sum();
+        let of_index = |(input, key): (usize, &[usize])| side_bytes(1 << input, 1.0, region.inputs[input].is_unique(key));
+        let index_bytes = region.indexes().into_iter().map(of_index).collect();
+        Self { region, joins, reason: None, pairwise_bytes, index_bytes }
     }
 
     fn indexes(&self) -> impl Iterator<Item = ((&IndexedRows, &[usize]), f64)> {
-        self.region.indexes().into_iter().map(|(input, key)| ((&self.region.inputs[input].rows, key), self.input_bytes[input]))
+        let indexes = self.region.indexes().into_iter().map(|(input, key)| (&self.region.inputs[input].rows, key));
+        indexes.zip(self.index_bytes.iter().copied())
     }
 }
 
@@ -65,7 +76,9 @@ pub(super) fn choose(mut candidates: Vec<Candidate>, mut pairwise: HashSet<Join>
         let reason = |it: &Candidate| {
             let share = it.indexes().map(|(index, bytes)| bytes / readers[&index]).sum::<f64>() / it.pairwise_bytes;
             let estimate = || format!("estimated to store {:.0} % of what pairwise joins would", (share * 100.0).ceil());
-            it.reason.clone().or_else(|| (share <= BYTES_SHARE_MAX && !pairwise.contains(&it.joins[0])).then(estimate))
+            // Two inputs have no intermediate rows.
+            let has_use = it.joins.len() > 1 || it.indexes().any(|(index, _)| readers[&index] > 1.0);
+            it.reason.clone().or_else(|| (has_use && share <= BYTES_SHARE_MAX && !pairwise.contains(&it.joins[0])).then(estimate))
         };
         let reasons: Vec<Option<String>> = candidates.iter().map(reason).collect();
         if !reasons.contains(&None) {
