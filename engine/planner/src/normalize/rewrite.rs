@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
 
-use super::clauses::{distinct_on, fetch, group_window, grouping, named_window, time_join, unnest, values};
+use super::clauses::{distinct_on, fetch, group_window, grouping, named_window, order_position, time_join, unnest, values};
 use super::functions::{function_forms, json};
 use super::{
     array_query, balance, cast_names, hints, join_order, numbers, row_values, standard_forms, state_ttl, unique_names,
@@ -116,6 +116,9 @@ impl VisitorMut for Rewriter<'_> {
             self.errors.push(error);
         }
         cast_names::rewrite(query);
+        if !self.is_batch {
+            order_position::rewrite(query);
+        }
         values::unify_precisions(&mut query.body);
         ControlFlow::Continue(())
     }
