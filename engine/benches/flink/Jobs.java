@@ -53,7 +53,7 @@ public final class Jobs implements MetricReporterFactory, MetricReporter {
     private static String run(JsonNode request, String folder) throws Exception {
         Configuration conf = Meter.oneCore(folder);
         conf.setString("metrics.reporter.rows.factory.class", Jobs.class.getName());
-        request.get("settings").fields().forEachRemaining(it -> conf.setString(it.getKey(), it.getValue().asText()));
+        request.get("settings").properties().forEach(it -> conf.setString(it.getKey(), it.getValue().asText()));
         TableEnvironment tables = TableEnvironment.create(conf);
         for (JsonNode table : request.get("tables")) create(tables, table);
         SOURCES.clear();
@@ -83,7 +83,7 @@ public final class Jobs implements MetricReporterFactory, MetricReporter {
         var path = new ObjectPath(tables.getCurrentDatabase(), table.get("name").asText());
         catalog.alterTableStatistics(path, new CatalogTableStatistics(table.get("rows").asLong(), 1, -1, -1), false);
         Map<String, CatalogColumnStatisticsDataBase> columns = new HashMap<>();
-        table.get("distinct").fields().forEachRemaining(
+        table.get("distinct").properties().forEach(
                 it -> columns.put(it.getKey(), new CatalogColumnStatisticsDataLong(null, null, it.getValue().asLong(), 0L)));
         catalog.alterTableColumnStatistics(path, new CatalogColumnStatistics(columns), false);
     }

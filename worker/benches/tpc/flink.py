@@ -25,7 +25,7 @@ FEATURES = {
     "reordering": {"table.optimizer.join-reorder-enabled": "true"},
     "multi-join": {"table.optimizer.multi-join.enabled": "true"},
 }
-WARM_UP_RUNS = 2
+WARM_UP_RUNS = 4
 
 
 @dataclass(frozen=True)
