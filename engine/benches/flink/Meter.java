@@ -2,14 +2,16 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.Locale;
+import java.util.Map;
 import java.util.function.LongSupplier;
 import org.apache.flink.configuration.Configuration;
 
 /** What the benchmarks of an embedded Flink share: its settings, and its CPU time without that of the JIT compilers. */
 final class Meter {
     /** Seconds of CPU. The job is warm when the compilers took less than CALM of a step. */
-    private static final double STEP = 2, WARM_UP_MAX = 24, CALM = 0.15;
+    static final double STEP = 2, WARM_UP_MAX = 24, CALM = 0.15;
     /** Seconds of CPU of each of the three intervals that are measured. */
     private static final double INTERVAL = 5;
     private static final Path PROCESS = Path.of("/proc/self/stat");
@@ -29,8 +31,12 @@ final class Meter {
     }
 
     static void checkpointEveryTenSeconds(Configuration conf, String folder) {
+        checkpointEvery("10 s", conf, folder);
+    }
+
+    static void checkpointEvery(String interval, Configuration conf, String folder) {
         conf.setString("execution.checkpointing.dir", Path.of(folder, "checkpoints").toUri().toString());
-        conf.setString("execution.checkpointing.interval", "10 s");
+        conf.setString("execution.checkpointing.interval", interval);
     }
 
     /** Once the job is warm, prints the median of three intervals in million events a CPU second, and ends the process. */
@@ -51,7 +57,7 @@ final class Meter {
     }
 
     static double cpuSeconds() throws IOException {
-        return seconds(Files.readString(PROCESS)) - compilingSeconds();
+        return seconds(Files.readString(PROCESS)) - sum(compilers());
     }
 
     private static double warmRate(LongSupplier events) throws IOException, InterruptedException {
@@ -75,22 +81,31 @@ final class Meter {
     /** Waits until the process has used so many seconds. */
     private static Sample sampleAt(LongSupplier events, double cpu) throws IOException, InterruptedException {
         while (seconds(Files.readString(PROCESS)) < cpu) Thread.sleep(200);
-        return new Sample(events.getAsLong(), seconds(Files.readString(PROCESS)), compilingSeconds());
+        return new Sample(events.getAsLong(), seconds(Files.readString(PROCESS)), sum(compilers()));
     }
 
-    private static double compilingSeconds() throws IOException {
-        double compiling = 0;
+    static Map<String, Double> compilers() throws IOException {
+        return threadSeconds("CompilerThre");
+    }
+
+    static double sum(Map<String, Double> threads) {
+        return threads.values().stream().reduce(0.0, Double::sum);
+    }
+
+    /** The CPU seconds of the threads with this in their name, by their ids. */
+    static Map<String, Double> threadSeconds(String name) throws IOException {
+        Map<String, Double> found = new HashMap<>();
         try (var threads = Files.newDirectoryStream(Path.of("/proc/self/task"))) {
             for (Path thread : threads) {
                 try {
                     String stat = Files.readString(thread.resolve("stat"));
-                    if (stat.contains("CompilerThre")) compiling += seconds(stat);
+                    if (stat.contains(name)) found.put(thread.getFileName().toString(), seconds(stat));
                 } catch (IOException ended) {
                     // The compilers' threads never end.
                 }
             }
         }
-        return compiling;
+        return found;
     }
 
     private static double seconds(String stat) {

@@ -6,18 +6,20 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, BinaryViewBuilder, BooleanArray, BooleanBuilder, Date32Builder, Decimal128Builder, ListArray, MapArray,
-    NullArray, NullBufferBuilder, PrimitiveBuilder, RecordBatch, RecordBatchOptions, StringViewBuilder, StructArray,
-    Time64MicrosecondBuilder, TimestampMicrosecondBuilder,
+    Array, ArrayRef, BinaryViewBuilder, BooleanArray, BooleanBuilder, ListArray, MapArray, NullArray, NullBufferBuilder,
+    RecordBatch, RecordBatchOptions, StructArray,
 };
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{
-    DataType, Field, FieldRef, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, SchemaRef, UInt8Type,
-    UInt16Type, UInt32Type, UInt64Type,
+    DataType, Date32Type, Decimal128Type, Field, FieldRef, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
+    SchemaRef, Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 
+use super::builders::{Texts, Values};
+use super::filter::RowFilter;
 use super::misfit::advice;
 use super::scalar::{self, Misfit, TimestampStandard};
+use super::stage::Cells;
 use super::wire::Wire;
 use crate::error::record::value;
 use crate::error::{Code, Diagnostic, Result};
@@ -63,23 +65,23 @@ pub struct Column {
 /// wants another.
 pub enum Kind {
     Bool(BooleanBuilder),
-    I8(PrimitiveBuilder<Int8Type>),
-    I16(PrimitiveBuilder<Int16Type>),
-    I32(PrimitiveBuilder<Int32Type>),
-    I64(PrimitiveBuilder<Int64Type>),
-    U8(PrimitiveBuilder<UInt8Type>),
-    U16(PrimitiveBuilder<UInt16Type>),
-    U32(PrimitiveBuilder<UInt32Type>),
-    U64(PrimitiveBuilder<UInt64Type>),
-    F32(PrimitiveBuilder<Float32Type>),
-    F64(PrimitiveBuilder<Float64Type>),
-    Decimal(Decimal128Builder, u8, i8),
-    Date(Date32Builder),
-    Time(Time64MicrosecondBuilder),
-    Timestamp(TimestampMicrosecondBuilder, bool),
-    Text(StringViewBuilder),
+    I8(Values<Int8Type>),
+    I16(Values<Int16Type>),
+    I32(Values<Int32Type>),
+    I64(Values<Int64Type>),
+    U8(Values<UInt8Type>),
+    U16(Values<UInt16Type>),
+    U32(Values<UInt32Type>),
+    U64(Values<UInt64Type>),
+    F32(Values<Float32Type>),
+    F64(Values<Float64Type>),
+    Decimal(Values<Decimal128Type>, u8, i8),
+    Date(Values<Date32Type>),
+    Time(Values<Time64MicrosecondType>),
+    Timestamp(Values<TimestampMicrosecondType>, bool),
+    Text(Texts),
     /// The text of a JSON value (a string field marked as `arrow.json`).
-    Json(StringViewBuilder),
+    Json(Texts),
     Bytes(BinaryViewBuilder),
     Null(usize),
     List {
@@ -122,25 +124,22 @@ impl Column {
     pub fn new(field: &FieldRef) -> Result<Self> {
         let kind = match field.data_type() {
             DataType::Boolean => Kind::Bool(BooleanBuilder::new()),
-            DataType::Int8 => Kind::I8(PrimitiveBuilder::new()),
-            DataType::Int16 => Kind::I16(PrimitiveBuilder::new()),
-            DataType::Int32 => Kind::I32(PrimitiveBuilder::new()),
-            DataType::Int64 => Kind::I64(PrimitiveBuilder::new()),
-            DataType::UInt8 => Kind::U8(PrimitiveBuilder::new()),
-            DataType::UInt16 => Kind::U16(PrimitiveBuilder::new()),
-            DataType::UInt32 => Kind::U32(PrimitiveBuilder::new()),
-            DataType::UInt64 => Kind::U64(PrimitiveBuilder::new()),
-            DataType::Float32 => Kind::F32(PrimitiveBuilder::new()),
-            DataType::Float64 => Kind::F64(PrimitiveBuilder::new()),
-            DataType::Decimal128(precision, scale) => {
-                let builder = Decimal128Builder::new().with_data_type(field.data_type().clone());
-                Kind::Decimal(builder, *precision, *scale)
-            }
-            DataType::Date32 => Kind::Date(Date32Builder::new()),
-            DataType::Time32(_) | DataType::Time64(_) => Kind::Time(Time64MicrosecondBuilder::new()),
-            DataType::Timestamp(_, zone) => Kind::Timestamp(TimestampMicrosecondBuilder::new(), zone.is_some()),
+            DataType::Int8 => Kind::I8(Values::default()),
+            DataType::Int16 => Kind::I16(Values::default()),
+            DataType::Int32 => Kind::I32(Values::default()),
+            DataType::Int64 => Kind::I64(Values::default()),
+            DataType::UInt8 => Kind::U8(Values::default()),
+            DataType::UInt16 => Kind::U16(Values::default()),
+            DataType::UInt32 => Kind::U32(Values::default()),
+            DataType::UInt64 => Kind::U64(Values::default()),
+            DataType::Float32 => Kind::F32(Values::default()),
+            DataType::Float64 => Kind::F64(Values::default()),
+            DataType::Decimal128(precision, scale) => Kind::Decimal(Values::default(), *precision, *scale),
+            DataType::Date32 => Kind::Date(Values::default()),
+            DataType::Time32(_) | DataType::Time64(_) => Kind::Time(Values::default()),
+            DataType::Timestamp(_, zone) => Kind::Timestamp(Values::default(), zone.is_some()),
             DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
-                let builder = StringViewBuilder::new().with_fixed_block_size(256 * 1024);
+                let builder = Texts::default();
                 if is_json(field) { Kind::Json(builder) } else { Kind::Text(builder) }
             }
             DataType::Binary | DataType::LargeBinary | DataType::BinaryView => Kind::Bytes(BinaryViewBuilder::new()),
@@ -359,7 +358,7 @@ impl Column {
             Kind::U64(b) => Arc::new(b.finish()),
             Kind::F32(b) => Arc::new(b.finish()),
             Kind::F64(b) => Arc::new(b.finish()),
-            Kind::Decimal(b, ..) => Arc::new(b.finish()),
+            Kind::Decimal(b, ..) => Arc::new(b.finish().with_data_type(self.field.data_type().clone())),
             Kind::Date(b) => Arc::new(b.finish()),
             Kind::Time(b) => Arc::new(b.finish()),
             Kind::Timestamp(b, _) => match self.field.data_type() {
@@ -443,13 +442,21 @@ pub struct FieldSet {
     schema: SchemaRef,
     rows: usize,
     dead: Vec<usize>,
+    /// The memory and the filter of a [`Stage`](super::stage::Stage).
+    pub(super) cells: Vec<Cells>,
+    pub(super) filter: Option<RowFilter<usize>>,
 }
 
 impl FieldSet {
     /// Builders for all fields of `schema`.
     pub fn new(schema: &SchemaRef) -> Result<Self> {
         let columns = schema.fields().iter().map(Column::new).collect::<Result<_>>()?;
-        Ok(Self { columns, schema: Arc::clone(schema), rows: 0, dead: Vec::new() })
+        Ok(Self { columns, schema: Arc::clone(schema), rows: 0, dead: Vec::new(), cells: Vec::new(), filter: None })
+    }
+
+    /// Applies `filter` to the rows that come through a [`Stage`](super::stage::Stage).
+    pub fn set_filter(&mut self, filter: &RowFilter) {
+        self.filter = Some(filter.resolve(&self.schema));
     }
 
     /// Rows so far, dead ones included.
@@ -460,7 +467,11 @@ impl FieldSet {
 
     /// Ends a row; every column has its slot.
     pub fn end_row(&mut self) {
-        self.rows += 1;
+        self.end_rows(1);
+    }
+
+    pub(super) fn end_rows(&mut self, count: usize) {
+        self.rows += count;
         debug_assert!(self.columns.iter().all(|c| c.len() == self.rows), "a slot a row");
     }
 

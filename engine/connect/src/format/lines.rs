@@ -1,20 +1,28 @@
 //! Cuts bytes into lines and hands each to a decoder of its format; what it can't decode becomes a [`Rejected`].
 
 use std::fmt::Write as _;
+use std::ops::Range;
 
 use arrow::array::{BooleanArray, RecordBatch};
 
 use crate::batch::Weights;
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
+use crate::format::builders::take_and_reserve;
 use crate::format::columns::{Decode, FieldSet, Flaw, flaw};
 use crate::format::encoding::{not_utf8, record_not_utf8};
+use crate::format::filter::RowFilter;
+use crate::format::run::{Framing, Run};
 use crate::format::{Decoded, Decoder};
 
 /// A format whose record is a line.
 pub trait LineDecoder: Send {
     /// Whether a record's key may precede it, with a tab between them.
     const HAS_KEYS: bool = false;
+    /// Whether it implements [`Self::run`].
+    const HAS_RUNS: bool = false;
+    /// Decodes records for as long as it can do so in place. The next one goes to [`Self::line`].
+    fn run(&mut self, _run: &mut Run<'_>) {}
     /// Decodes one line, without its end, as any number of rows: appends them to the fields and a weight for each to `weights`.
     /// After an error the caller drops what it appended.
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()>;
@@ -95,7 +103,7 @@ impl<D: LineDecoder> LineFramer<D> {
     /// Decodes a record framed by the caller, which starts on `line`.
     pub fn record(&mut self, line: u64, record: &[u8]) {
         self.line = line;
-        self.line(record, None);
+        self.line(record);
     }
 
     /// Rejects a record of which only the start is known.
@@ -104,13 +112,9 @@ impl<D: LineDecoder> LineFramer<D> {
         self.reject(flaw, start);
     }
 
-    /// One line without `\n`; `text` is the same when it is known to be UTF-8.
-    fn line(&mut self, line: &[u8], text: Option<&str>) {
-        let (mut line, mut text) = (line, text);
-        if let Some(stripped) = line.strip_suffix(b"\r") {
-            line = stripped;
-            text = text.and_then(|t| t.strip_suffix('\r'));
-        }
+    /// One line without `\n`.
+    fn line(&mut self, line: &[u8]) {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
         if line.len() > self.record_bytes_max {
             self.reject(too_long(line, self.record_bytes_max), line);
         } else if !line.iter().all(|b| matches!(b, b' ' | b'\t' | b'\r')) || self.decoder.takes_blank_lines() {
@@ -120,15 +124,15 @@ impl<D: LineDecoder> LineFramer<D> {
                 self.decoder.decode_deferred(&mut self.weights);
                 self.lines.resize(self.weights.len(), self.first as i64);
             }
-            self.decode(line, text);
+            self.decode(line);
         }
         self.line += 1;
     }
 
     #[inline]
-    fn decode(&mut self, line: &[u8], text: Option<&str>) {
+    fn decode(&mut self, line: &[u8]) {
         let rows = self.decoder.fields().rows();
-        let answer = match text.or_else(|| as_text(line)) {
+        let answer = match as_text(line) {
             Some(text) => self.decoder.line(text, &mut self.weights),
             None => self.decoder.bytes_line(line, &mut self.weights),
         };
@@ -153,25 +157,36 @@ impl<D: LineDecoder> LineFramer<D> {
         }
         let mut carry = std::mem::take(&mut self.carry);
         carry.extend_from_slice(rest);
-        self.line(&carry, None);
+        self.line(&carry);
         carry.clear();
         self.carry = carry;
     }
 
     fn whole_lines(&mut self, block: &[u8]) {
-        let text = as_text(block);
-        let mut start = 0;
-        for end in memchr::memchr_iter(b'\n', block) {
-            self.line(&block[start..end], text.map(|t| &t[start..end]));
-            start = end + 1;
+        let mut next = 0;
+        while let Some(start) = self.run(block, Framing::Lines(next))
+            && let Some(length) = memchr::memchr(b'\n', &block[start..])
+        {
+            self.line(&block[start..start + length]);
+            next = start + length + 1;
         }
+    }
+
+    /// Returns the start of the first record that the decoder has left.
+    #[inline]
+    fn run(&mut self, input: &[u8], framing: Framing<'_>) -> Option<usize> {
+        let Self { record_bytes_max, line, ref mut weights, ref mut lines, .. } = *self;
+        let mut run = Run { input, framing, record_bytes_max, line, weights, lines };
+        self.decoder.run(&mut run);
+        self.line = run.line;
+        run.start()
     }
 }
 
 /// Like `from_utf8`, which is slower on ASCII.
 #[allow(unsafe_code, reason = "skips a second check")]
 #[inline]
-fn as_text(bytes: &[u8]) -> Option<&str> {
+pub(super) fn as_text(bytes: &[u8]) -> Option<&str> {
     let is_ascii = bytes.last_chunk::<32>().is_some_and(|last| {
         let mut seen = *last;
         for block in bytes.as_chunks::<32>().0 {
@@ -189,6 +204,10 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         origin.clone_into(&mut self.origin);
         self.decoder.begin();
         (self.line, self.first) = (1, 0);
+    }
+
+    fn set_filter(&mut self, filter: &RowFilter) {
+        self.decoder.fields().set_filter(filter);
     }
 
     fn push(&mut self, mut block: &[u8]) {
@@ -235,7 +254,7 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         let alive = fields.alive();
         let rows = fields.finish()?;
         let rows = self.decoder.append_columns(rows, alive.as_ref())?;
-        let (mut weights, mut lines) = (std::mem::take(&mut self.weights), std::mem::take(&mut self.lines));
+        let (mut weights, mut lines) = (take_and_reserve(&mut self.weights), take_and_reserve(&mut self.lines));
         if let Some(alive) = alive {
             let mut keep = alive.values().iter();
             weights.retain(|_| keep.next().unwrap_or(false));
@@ -273,11 +292,22 @@ impl<D: LineDecoder> super::records::RecordDecoder for LineFramer<D> {
             return self.reject(too_long(record, self.record_bytes_max), record);
         }
         let rejected = self.rejected.len();
-        self.decode(record, None);
+        self.decode(record);
         // Advice on a file's encoding doesn't apply.
         if let Some(bad) = self.rejected.get_mut(rejected).filter(|_| std::str::from_utf8(record).is_err()) {
             bad.message = record_not_utf8(record);
         }
+    }
+
+    fn push_run(&mut self, first: u64, input: &[u8], records: &[Range<usize>]) -> usize {
+        self.line = first;
+        self.run(input, Framing::Spans(records));
+        (self.line - first) as usize
+    }
+
+    fn set_filter(&mut self, filter: &RowFilter) -> bool {
+        Decoder::set_filter(self, filter);
+        D::HAS_RUNS
     }
 
     fn push_upsert(&mut self, ordinal: u64, record: &[u8]) -> Option<Vec<usize>> {

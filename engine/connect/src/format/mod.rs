@@ -6,6 +6,7 @@
 //! ```
 //! A bad record never affects its neighbours. Formats know nothing of files: the connector frames, names and counts the bytes.
 
+mod builders;
 #[doc(hidden)]
 pub mod cells;
 mod changelog;
@@ -14,6 +15,8 @@ pub mod columns;
 pub(crate) mod csv;
 pub(crate) mod debezium;
 pub mod encoding;
+#[doc(hidden)]
+pub mod filter;
 pub(crate) mod json;
 pub(crate) mod lines;
 mod marks;
@@ -23,10 +26,14 @@ mod parquet;
 mod raw;
 mod recode;
 pub mod records;
+mod run;
 #[doc(hidden)]
 pub mod scalar;
+#[doc(hidden)]
+pub mod stage;
 mod text_options;
 pub(crate) mod text_records;
+mod vector;
 pub(crate) mod wire;
 
 use std::sync::Arc;
@@ -277,6 +284,9 @@ pub trait Decoder: Send {
     fn begin(&mut self, origin: &str);
     /// Splits the file that was just begun into records as release 0.1 did, because a position that it wrote counts them.
     fn keep_old_record_boundaries(&mut self) {}
+    /// Lets it leave out the texts of rows that the job will drop.
+    #[doc(hidden)]
+    fn set_filter(&mut self, _filter: &filter::RowFilter) {}
     /// Takes the next bytes of the file; records may be cut anywhere.
     fn push(&mut self, block: &[u8]);
     /// Ends the file and its last record.

@@ -2,6 +2,7 @@
 //! endings. Plain UTF-8 passes through unchanged.
 
 use super::encoding::{Charset, HEAD_BYTES, Recoder, foreign, plain_line_ends};
+use super::filter::RowFilter;
 use super::{Decoded, Decoder};
 use crate::error::{Code, Result};
 
@@ -108,6 +109,10 @@ impl Decoder for Recoded {
 
     fn keep_old_record_boundaries(&mut self) {
         self.inner.keep_old_record_boundaries();
+    }
+
+    fn set_filter(&mut self, filter: &RowFilter) {
+        self.inner.set_filter(filter);
     }
 
     fn push(&mut self, block: &[u8]) {

@@ -1,10 +1,12 @@
 //! Formats for records that are already framed, as from a topic. A format sees the key or the value; the connector joins them.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, SchemaRef};
 
+use super::filter::RowFilter;
 use super::{Decoded, FormatSpec};
 use crate::connect::{Options, RowKind};
 use crate::error::Result;
@@ -64,6 +66,17 @@ pub trait RecordDecoder: Send {
     }
     /// Decodes a record as any number of rows, or rejects it with `ordinal` as its position. Ordinals ascend until [`Self::finish`].
     fn push(&mut self, ordinal: u64, record: &[u8]);
+    /// Like [`Self::push`] for the first few of `records`, which lie in `input`, have no schema header, and have the ordinals from
+    /// `first` on. Returns how many it has decoded, and never waits. The caller pushes the next one before it calls this again.
+    #[doc(hidden)]
+    fn push_run(&mut self, _first: u64, _input: &[u8], _records: &[Range<usize>]) -> usize {
+        0
+    }
+    /// Lets it leave out the texts of rows that the job will drop; returns whether it will.
+    #[doc(hidden)]
+    fn set_filter(&mut self, _filter: &RowFilter) -> bool {
+        false
+    }
     /// Like [`Self::push`], for a job that takes unchanged values from the key's last row. Returns `Some` for an update that became
     /// one row, with the columns that it lacks; their values are arbitrary.
     fn push_upsert(&mut self, ordinal: u64, record: &[u8]) -> Option<Vec<usize>> {

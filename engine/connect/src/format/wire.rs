@@ -60,7 +60,7 @@ impl Unit {
 }
 
 /// The first and the last day of the years 1 to 9999, as days since 1970. Databases write "infinity" as numbers beyond.
-const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
+pub const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
 
 /// Parses a date given as days since 1970.
 pub fn date(days: &str) -> Result<i32, Misfit> {

@@ -15,6 +15,7 @@ use crate::batch::Weights;
 use crate::connect::composite::Continuation;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, ScanHints, Slot, Source, lookup};
 use crate::error::{Diagnostic, Result};
+use crate::format::filter::RowFilter;
 use crate::ids::{CoreId, SplitId};
 
 /// A source, shared by the plan and all cores. Call it through `planned()` and `capabilities()`.
@@ -198,6 +199,11 @@ pub trait Pushdown {
     #[doc(hidden)]
     fn with_hints(&self, _hints: &ScanHints) -> Result<Option<SourceRef>> {
         Ok(None)
+    }
+    /// The same source, whose decoders apply `filter`; `None` if they can't. Does no I/O.
+    #[doc(hidden)]
+    fn with_row_filter(&self, _filter: &RowFilter) -> Option<SourceRef> {
+        None
     }
 }
 

@@ -6,7 +6,7 @@ use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_l
 use tiderace_connect::format::scalar::{self, DAY_US, Misfit, TimestampStandard};
 
 /// The years 1 to 9999, as days since 1970.
-const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
+pub const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Datum<'a> {

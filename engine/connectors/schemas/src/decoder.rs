@@ -1,6 +1,7 @@
 //! Logic shared by all decoders: schema lookup, row counting, and rejection of bad records.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -9,10 +10,12 @@ use tiderace_base::error::{Code, Result};
 use tiderace_connect::connect::Rejected;
 use tiderace_connect::format::Decoded;
 use tiderace_connect::format::columns::{Decode, FieldSet, flaw};
+use tiderace_connect::format::filter::RowFilter;
 use tiderace_connect::format::records::{Decoders, RecordDecoder, RecordTable};
+use tiderace_connect::format::stage::Stage;
 
 use crate::datum::settle;
-use crate::framing::Framing;
+use crate::framing::{Framing, leading_id};
 use crate::options::FormatOptions;
 use crate::registry::{Language, Registered, Registry, RequestStatus, SCHEMAS_MAX, SchemaCache, SchemaId, Subject};
 
@@ -20,6 +23,14 @@ use crate::registry::{Language, Registered, Registry, RequestStatus, SCHEMAS_MAX
 pub trait RowReader: Send {
     /// Appends rows, and a weight for each. After an error the caller drops what was appended.
     fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()>;
+    /// Whether [`Self::stage`] can succeed.
+    fn can_stage(&self) -> bool {
+        false
+    }
+    /// Reads a record of `input` as one inserted row; `None` leaves it to [`Self::read`].
+    fn stage(&self, _input: &[u8], _record: Range<usize>, _stage: &mut Stage<'_>) -> Option<()> {
+        None
+    }
     /// Like [`Self::read`]; see [`RecordDecoder::push_upsert`].
     fn read_upsert(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<Option<Vec<usize>>> {
         self.read(record, fields, weights).map(|()| None)
@@ -101,7 +112,9 @@ pub fn framed(
     options.pass_over(Subject::OPTIONS);
     let cache = Arc::new(SchemaCache::new(Registry::read(options)?, Subject::of_source(table, options)));
     let compile: Compile = Arc::new(move |schema| schema.must_be(language).and_then(|()| compile(schema)));
-    decoders(table, options, move || Ok(Readers::ById { cache: cache.clone(), compile: compile.clone(), known: BTreeMap::new() }))
+    decoders(table, options, move || {
+        Ok(Readers::ById { language, cache: cache.clone(), compile: compile.clone(), known: BTreeMap::new() })
+    })
 }
 
 fn decoders(
@@ -125,7 +138,21 @@ type Compile = Arc<dyn Fn(&Registered) -> Compiled + Send + Sync>;
 
 enum Readers {
     One(Box<dyn RowReader>),
-    ById { cache: Arc<SchemaCache>, compile: Compile, known: BTreeMap<SchemaId, Compiled> },
+    ById { language: Language, cache: Arc<SchemaCache>, compile: Compile, known: BTreeMap<SchemaId, Compiled> },
+}
+
+impl Readers {
+    /// The reader that can stage a record without a schema header, and the record after its schema id.
+    fn staging(&self, input: &[u8], record: &Range<usize>) -> Option<(&dyn RowReader, Range<usize>)> {
+        let (reader, start) = match self {
+            Self::One(reader) => (reader, record.start),
+            Self::ById { known, .. } => {
+                let (id, rest) = leading_id(input.get(record.clone())?)?;
+                (known.get(&id)?.as_ref().ok()?, record.end - rest.len())
+            }
+        };
+        reader.can_stage().then_some((&**reader, start..record.end))
+    }
 }
 
 struct Decoder {
@@ -175,7 +202,7 @@ impl RecordDecoder for Decoder {
     }
 
     fn waits_for(&mut self, record: &[u8]) -> Result<Option<String>> {
-        if let Readers::ById { cache, compile, known } = &mut self.readers
+        if let Readers::ById { cache, compile, known, .. } = &mut self.readers
             && let Ok((id, _)) = self.framing.split(record)
             && !known.contains_key(&id)
         {
@@ -195,6 +222,28 @@ impl RecordDecoder for Decoder {
 
     fn push(&mut self, ordinal: u64, record: &[u8]) {
         self.decode(ordinal, record, false);
+    }
+
+    fn push_run(&mut self, first: u64, input: &[u8], records: &[Range<usize>]) -> usize {
+        let Self { readers, fields, tally, .. } = self;
+        let fitting = records.iter().take_while(|record| record.len() <= tally.record_bytes_max);
+        let mut records = fitting.map_while(|record| readers.staging(input, record)).peekable();
+        let count = records
+            .peek()
+            .and_then(|_| Stage::new(input, fields))
+            .map_or(0, |mut stage| records.map_while(|(reader, record)| reader.stage(input, record, &mut stage)).count());
+        tally.ordinals.extend(first as i64..first as i64 + count as i64);
+        tally.weights.resize(tally.ordinals.len(), 1);
+        tally.rows = fields.rows();
+        count
+    }
+
+    fn set_filter(&mut self, filter: &RowFilter) -> bool {
+        self.fields.set_filter(filter);
+        match &self.readers {
+            Readers::One(reader) => reader.can_stage(),
+            Readers::ById { language, .. } => *language == crate::avro::AVRO,
+        }
     }
 
     fn push_upsert(&mut self, ordinal: u64, record: &[u8]) -> Option<Vec<usize>> {

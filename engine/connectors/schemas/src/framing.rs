@@ -5,6 +5,12 @@ use tiderace_connect::format::columns::{Decode, flaw};
 
 use crate::registry::SchemaId;
 
+/// The schema id in front of a record, and the bytes after it.
+pub fn leading_id(record: &[u8]) -> Option<(SchemaId, &[u8])> {
+    let (id, rest) = record.strip_prefix(&[0])?.split_first_chunk()?;
+    Some((SchemaId::Number(u32::from_be_bytes(*id)), rest))
+}
+
 #[derive(Default)]
 pub struct Framing {
     /// The current record's schema header; empty if it has none.
@@ -20,9 +26,9 @@ impl Framing {
     /// The record's schema, and its bytes after the id.
     pub fn split<'a>(&'a mut self, record: &'a [u8]) -> Decode<(SchemaId, &'a [u8])> {
         let (id, indexes) = match (&self.header[..], record) {
-            ([], [0, a, b, c, d, rest @ ..]) => return Ok((SchemaId::Number(u32::from_be_bytes([*a, *b, *c, *d])), rest)),
             ([], _) => {
-                return flaw(Code::BadRecord, "the record has no schema id: it was not written by a schema registry serializer");
+                let message = "the record has no schema id: it was not written by a schema registry serializer";
+                return leading_id(record).map_or_else(|| flaw(Code::BadRecord, message), Ok);
             }
             ([0, a, b, c, d, rest @ ..], _) => (SchemaId::Number(u32::from_be_bytes([*a, *b, *c, *d])), rest),
             ([version, rest @ ..], _) => match rest.split_first_chunk().filter(|_| *version == 1) {

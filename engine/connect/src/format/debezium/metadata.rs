@@ -13,6 +13,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::format::changelog::members;
 use crate::format::columns::{Decode, FieldSet};
 use crate::format::lines::LineDecoder;
+use crate::format::run::Run;
 
 /// Flink's names.
 pub const KEYS: &[&str] = &[
@@ -71,6 +72,13 @@ impl WithMetadata {
 
 impl LineDecoder for WithMetadata {
     const HAS_KEYS: bool = DebeziumLines::HAS_KEYS;
+    const HAS_RUNS: bool = DebeziumLines::HAS_RUNS;
+
+    fn run(&mut self, run: &mut Run<'_>) {
+        if self.columns.is_empty() {
+            self.rows.run(run);
+        }
+    }
 
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
         let first = weights.len();

@@ -20,8 +20,10 @@ use arrow::datatypes::SchemaRef;
 
 use super::changelog::members;
 use super::columns::{Decode, FieldSet, flaw};
+use super::json::shapes::{Example, Observer};
 use super::json::{JsonOptions, RecordReader};
-use super::lines::LineDecoder;
+use super::lines::{LineDecoder, as_text};
+use super::run::Run;
 use super::wire::{Numbers, Wire};
 use crate::connect::{OptionSpec, OptionType, Options, Rejected, UPSERT_KEY};
 use crate::error::{Code, Result};
@@ -148,6 +150,7 @@ impl DebeziumLines {
         match schema {
             Some(schema) if schema == self.schema => {}
             Some(schema) => {
+                self.reader.shapes.clear();
                 schema::apply(schema, &mut self.reader);
                 schema.clone_into(&mut self.schema);
             }
@@ -160,7 +163,22 @@ impl DebeziumLines {
     }
 
     fn forget_encodings(&mut self) {
+        self.reader.shapes.clear();
         self.reader.columns().iter_mut().for_each(|column| column.set_wire(Wire::Untold(Numbers::Unknown)));
+    }
+
+    fn checks_old_rows(&self) -> bool {
+        !self.is_upsert && !self.old_rows.are_whole()
+    }
+
+    /// Learns the shape of a change that has become rows of these weights.
+    fn learn(&mut self, text: &str, envelope: &Envelope<'_>, weights: &[i64]) {
+        let (old_row, new_row) =
+            (envelope.before.filter(|_| weights.contains(&-1)), envelope.after.filter(|_| weights.contains(&1)));
+        if !(self.accepts_unchanged || old_row.is_some() && self.checks_old_rows()) {
+            let deciding = &["before", "after", "op", "payload"];
+            self.reader.learn(&Example { text, old_row, new_row, deciding, constant: Some("schema") });
+        }
     }
 
     /// A row image as a JSON object; MongoDB's are encoded as strings.
@@ -283,8 +301,37 @@ fn unsent(column: &str, envelope: &Envelope<'_>) -> Decode<()> {
     flaw(Code::PartialRow, format!("field '{column}' was not sent, because updates omit unchanged large values: {advice}"))
 }
 
+/// The checks that are left for records of a known shape.
+struct RowChecks<'a> {
+    placeholder: &'a Placeholder,
+    /// `None` if it needs no more evidence.
+    old_rows: Option<&'a mut OldRows>,
+}
+
+impl Observer for RowChecks<'_> {
+    fn accepts(&self, text: &[u8]) -> bool {
+        !self.placeholder.may_be(text)
+    }
+
+    fn saw_new_row(&mut self, row: &[u8]) {
+        if let Some(old_rows) = &mut self.old_rows
+            && let Some(row) = as_text(row)
+        {
+            old_rows.saw_new(row);
+        }
+    }
+}
+
 impl LineDecoder for DebeziumLines {
     const HAS_KEYS: bool = true;
+    const HAS_RUNS: bool = true;
+
+    fn run(&mut self, run: &mut Run<'_>) {
+        if self.placeholder.is_only_text() {
+            let old_rows = self.checks_old_rows().then_some(&mut self.old_rows);
+            self.reader.run(run, Some(&mut RowChecks { placeholder: &self.placeholder, old_rows }));
+        }
+    }
 
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
         // The tombstone that Debezium sends after a deletion, for Kafka's log compaction.
@@ -302,15 +349,20 @@ impl LineDecoder for DebeziumLines {
             }
             answer => answer?,
         };
+        let first = weights.len();
         match envelope.op {
-            Some(op @ ("\"c\"" | "\"r\"")) => self.new_row(&self.after(&envelope, op)?, &envelope, weights),
-            Some(op @ "\"u\"") => self.update(&envelope, op, weights),
-            Some(op @ "\"d\"") => self.old(&envelope, op, weights),
-            op => match other::judge(op, envelope.whole)? {
-                other::Other::Nothing => Ok(()),
-                other::Other::NewRow => self.new_row(envelope.whole, &envelope, weights),
-            },
+            Some(op @ ("\"c\"" | "\"r\"")) => self.new_row(&self.after(&envelope, op)?, &envelope, weights)?,
+            Some(op @ "\"u\"") => self.update(&envelope, op, weights)?,
+            Some(op @ "\"d\"") => self.old(&envelope, op, weights)?,
+            op => {
+                return match other::judge(op, envelope.whole)? {
+                    other::Other::Nothing => Ok(()),
+                    other::Other::NewRow => self.new_row(envelope.whole, &envelope, weights),
+                };
+            }
         }
+        self.learn(text, &envelope, &weights[first..]);
+        Ok(())
     }
 
     fn fields(&mut self) -> &mut FieldSet {

@@ -70,6 +70,11 @@ fn is_zero(value: &str) -> bool {
 const ZEROS_MIN: usize = 3;
 
 impl OldRows {
+    /// Whether all further old rows are accepted.
+    pub fn are_whole(&self) -> bool {
+        self.are_whole
+    }
+
     /// Records a new row.
     pub fn saw_new(&mut self, image: &str) {
         if self.fields.is_none() {

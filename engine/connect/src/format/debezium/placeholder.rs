@@ -83,6 +83,19 @@ impl Placeholder {
         &self.0.texts[1..4]
     }
 
+    /// Whether no number, binary decimal, boolean or time can be taken for it.
+    pub(super) fn is_only_text(&self) -> bool {
+        self.text().contains('_') && self.text().len() > size_of::<i128>()
+    }
+
+    /// Whether the inside of a JSON string may be it. Most are ruled out by their first bytes.
+    pub(super) fn may_be(&self, string: &[u8]) -> bool {
+        let is_marked = |start: &[u8; 4]| {
+            PUNCTUATION.contains(&start[0].into()) || self.0.texts.iter().any(|form| form.as_bytes().starts_with(start))
+        };
+        string.first_chunk().is_some_and(is_marked) && std::str::from_utf8(string).is_ok_and(|text| self.is(text))
+    }
+
     /// Whether a JSON text may have it anywhere.
     pub(super) fn may_occur_in(&self, json: &str) -> bool {
         self.0.finders.iter().any(|finder| finder.find(json.as_bytes()).is_some())

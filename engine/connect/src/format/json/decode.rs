@@ -6,12 +6,14 @@ use super::JsonOptions;
 use super::expected::{self, Progress};
 use super::lenient::{self, relaxed};
 use super::scan::{Scanner, check_depth};
+use super::shapes::{Example, Observer, Shapes};
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
 use crate::format::IS_RECORD;
 use crate::format::columns::{Column, Decode, FieldSet, Flaw, Kind, TextRules, close_list, flaw};
 use crate::format::marks::Marker;
 use crate::format::names::{NameTable, Place, Target};
+use crate::format::run::Run;
 use crate::format::wire::Wire;
 
 /// Fills columns from the objects of a JSON text.
@@ -20,6 +22,7 @@ pub struct RecordReader {
     names: NameTable,
     values: ValueReader,
     marker: Marker,
+    pub(in crate::format) shapes: Shapes,
     /// The number of fields read from the record. The next field, if any, holds the record's raw text.
     valued: usize,
 }
@@ -46,6 +49,7 @@ impl RecordReader {
             names: NameTable::new(built, declared),
             values: ValueReader { options, scratch: String::new(), saw_schema: false, requires_column: false },
             marker: Marker::default(),
+            shapes: Shapes::default(),
             valued,
         })
     }
@@ -73,6 +77,23 @@ impl RecordReader {
     /// Like `record`, for values encoded according to their columns' [`Wire`].
     pub fn encoded_record(&mut self, text: &str) -> Decode<()> {
         self.read::<true>(text)
+    }
+
+    /// Decodes the records of `run` that have a known shape. `observer` is for those with an envelope.
+    pub(in crate::format) fn run(&mut self, run: &mut Run<'_>, observer: Option<&mut dyn Observer>) {
+        let record_column = (self.valued < self.fields.columns.len()).then_some(self.valued);
+        // In an envelope, each row has a text of its own.
+        if record_column.is_none() || observer.is_none() {
+            self.shapes.decode(run, &mut self.fields, record_column, observer);
+        }
+    }
+
+    /// Learns the shape of the record that was just read, if a run has stopped at it.
+    #[inline]
+    pub(in crate::format) fn learn(&mut self, example: &Example<'_>) {
+        if self.shapes.wants_example() {
+            self.shapes.learn(example, &self.fields, &mut self.names, self.values.options.timestamps);
+        }
     }
 
     fn read<const ENCODED: bool>(&mut self, text: &str) -> Decode<()> {
@@ -415,10 +436,19 @@ impl JsonLines {
 }
 
 impl crate::format::lines::LineDecoder for JsonLines {
+    const HAS_RUNS: bool = true;
+
+    fn run(&mut self, run: &mut Run<'_>) {
+        if !self.is_start && self.deferred.is_none() {
+            self.reader.run(run, None);
+        }
+    }
+
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
         let is_first = std::mem::take(&mut self.is_start);
         let result = self.reader.record(text);
-        if std::mem::take(&mut self.reader.values.saw_schema) && lenient::is_connect_envelope(text, &mut self.reader.names) {
+        let saw_schema = std::mem::take(&mut self.reader.values.saw_schema);
+        if saw_schema && lenient::is_connect_envelope(text, &mut self.reader.names) {
             return flaw(
                 Code::MissingField,
                 "the record is a Kafka Connect envelope with its columns inside 'payload': declare a column payload ROW<…>, or set \
@@ -432,6 +462,9 @@ impl crate::format::lines::LineDecoder for JsonLines {
                 Ok(())
             }
             Ok(()) => {
+                if !saw_schema {
+                    self.reader.learn(&Example::of_row(text));
+                }
                 weights.push(1);
                 Ok(())
             }
@@ -441,6 +474,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
 
     fn begin(&mut self) {
         (self.is_start, self.deferred) = (self.is_file, None);
+        self.reader.shapes.clear();
     }
 
     fn decode_deferred(&mut self, weights: &mut Vec<i64>) {

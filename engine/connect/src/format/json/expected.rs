@@ -1,8 +1,7 @@
-//! The decoder's fast path: reads members for as long as they come in the last record's order and have common values.
+//! For records without a [shape](super::shapes), such as nested ones: reads members for as long as they come in the last
+//! record's order and have common values.
 //!
 //! It never fails. What it doesn't recognize is left unread for the general path, which also makes all messages.
-
-use arrow::array::ArrayBuilder as _;
 
 use super::scan::{Scanner, leading_digits, unescaped};
 use super::specials;

@@ -3,6 +3,7 @@
 
 use crate::error::{Code, Result};
 use crate::format::columns::Flaw;
+use crate::format::filter::RowFilter;
 use crate::format::lines::{LineDecoder, LineFramer};
 use crate::format::{Decoded, Decoder};
 
@@ -57,6 +58,10 @@ impl<D: LineDecoder> Decoder for JsonDecoder<D> {
         self.head.clear();
         self.cutter.begin();
         self.records.begin(origin);
+    }
+
+    fn set_filter(&mut self, filter: &RowFilter) {
+        self.records.set_filter(filter);
     }
 
     fn push(&mut self, block: &[u8]) {

@@ -7,7 +7,9 @@ mod expected;
 mod frame;
 mod lenient;
 mod scan;
+pub(super) mod shapes;
 mod specials;
+pub(super) mod strings;
 
 pub use decode::{JsonLines, RecordReader};
 pub use encode::{JsonEncoder, RecordWriter};

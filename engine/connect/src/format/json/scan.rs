@@ -188,10 +188,9 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Checks the string whose opening quote is next, without building it.
+    /// Checks the string whose opening quote was read, without building it.
     #[inline(always)]
-    fn skip_string(&mut self) -> Decode<()> {
-        self.at += 1;
+    pub(super) fn skip_rest_of_string(&mut self) -> Decode<()> {
         loop {
             self.at = specials::find(self.marks, self.bytes, self.at);
             match self.bytes.get(self.at) {
@@ -309,7 +308,10 @@ impl<'a> Scanner<'a> {
         let next = self.peek();
         let start = self.at;
         match next {
-            Some(b'"') => self.skip_string()?,
+            Some(b'"') => {
+                self.at += 1;
+                self.skip_rest_of_string()?;
+            }
             Some(b'-' | b'0'..=b'9') => {
                 self.number()?;
             }

@@ -142,7 +142,7 @@ impl RawRecord<'_> {
 }
 
 /// A zigzag-encoded number.
-#[inline]
+#[inline(always)]
 fn varint(rest: &mut &[u8]) -> Option<i64> {
     let mut zigzag = 0;
     for shift in (0..64).step_by(7) {

@@ -19,6 +19,8 @@ use super::{BYTES_MAX, Failure};
 const LENGTH_BYTES: usize = 4;
 /// After a response of this size, the next is expected to be as large.
 const LARGE_BYTES: usize = 128 << 10;
+/// More than TLS may have taken from the socket without delivering it.
+const TLS_BUFFER_BYTES: usize = 64 << 10;
 
 pub enum Stream {
     Plain(TcpStream),
@@ -101,6 +103,13 @@ impl Connection {
             // SAFETY: the socket is open, and the value has this size. A failure only costs speed.
             unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const value).cast(), size) };
         }
+    }
+
+    /// How many bytes are certain to arrive. Waking for each part of a response would cost more than reading it.
+    fn awaited_bytes(&self) -> usize {
+        let length = self.received.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize + LENGTH_BYTES);
+        let buffered = if matches!(self.stream, Stream::Tls(_)) { TLS_BUFFER_BYTES } else { 0 };
+        length.saturating_sub(self.received.len() + buffered).max(1)
     }
 
     pub fn silent_for(&self) -> Duration {
@@ -197,7 +206,7 @@ pub fn wait<'a>(
     timeout: Duration,
 ) -> bool {
     let events = |one: &Connection| if one.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
-    let connections = connections.into_iter().inspect(|one| one.set_low_watermark(1));
+    let connections = connections.into_iter().inspect(|one| one.set_low_watermark(one.awaited_bytes()));
     let mut sockets = Vec::from_iter(connections.map(|one| PollFd::new(one.stream.socket(), events(one))));
     sockets.extend(wakeup.map(|wakeup| PollFd::from_borrowed_fd(wakeup, PollFlags::IN)));
     let timeout = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: timeout.subsec_nanos().into() };

@@ -26,7 +26,7 @@ pub struct BatchScan {
     offset: i64,
     /// How many records of `batch` are unread, and where they are: in `decompressed` if it has a codec.
     unread: (u32, Range<usize>),
-    decompressed: Vec<u8>,
+    decompressed: Bytes,
 }
 
 impl BatchScan {
@@ -44,7 +44,7 @@ impl BatchScan {
             batch,
             offset: from,
             unread: (0, 0..0),
-            decompressed: Vec::new(),
+            decompressed: Bytes::new(),
         }
     }
 
@@ -53,19 +53,20 @@ impl BatchScan {
         self.offset
     }
 
-    /// Passes records to `take` until it returns false; returns whether all have been read.
+    /// Passes records, and the buffer that they lie in, to `take` until it returns false; returns whether all have been read.
     #[inline]
     pub fn read(
         &mut self,
         decompressor: &mut Decompressor,
-        mut take: impl FnMut(&Header, &RawRecord<'_>) -> Result<bool, Unreadable>,
+        mut take: impl FnMut(&Header, &RawRecord<'_>, &Bytes) -> Result<bool, Unreadable>,
     ) -> Result<bool, Unreadable> {
         loop {
             let (mut count, mut rest, mut has_room) = (self.unread.0, self.records(), true);
+            let buffer = self.buffer();
             while count > 0 && has_room {
                 let record = self.batch.record(&mut rest).ok_or(Unreadable::Corrupt)?;
                 count -= 1;
-                has_room = record.offset < self.from || take(&self.batch, &record)?;
+                has_room = record.offset < self.from || take(&self.batch, &record, buffer)?;
             }
             let end = self.unread.1.end;
             self.unread = (count, end - rest.len()..end);
@@ -78,9 +79,12 @@ impl BatchScan {
         }
     }
 
+    fn buffer(&self) -> &Bytes {
+        if self.batch.codec() == 0 { &self.bytes } else { &self.decompressed }
+    }
+
     fn records(&self) -> &[u8] {
-        let all: &[u8] = if self.batch.codec() == 0 { &self.bytes } else { &self.decompressed };
-        &all[self.unread.1.clone()]
+        &self.buffer()[self.unread.1.clone()]
     }
 
     fn next_batch(&mut self, decompressor: &mut Decompressor) -> Result<bool, Unreadable> {
@@ -102,7 +106,9 @@ impl BatchScan {
         }
         let mut records = start + HEADER_BYTES..end;
         if batch.codec() != 0 {
-            decompressor.decompress(batch.codec(), &self.bytes[records], &mut self.decompressed)?;
+            let mut decompressed = Vec::with_capacity(self.decompressed.len().max(2 * records.len()));
+            decompressor.decompress(batch.codec(), &self.bytes[records], &mut decompressed)?;
+            self.decompressed = decompressed.into();
             records = 0..self.decompressed.len();
         }
         self.unread = (if batch.is_control() { 0 } else { batch.records }, records);
@@ -194,7 +200,7 @@ mod tests {
     /// Reads with a stop after every `step` records.
     fn read(mut scan: BatchScan, step: usize) -> Result<Vec<(i64, Option<Vec<u8>>)>, Unreadable> {
         let mut found = Vec::new();
-        let mut take = |_: &Header, record: &RawRecord<'_>| {
+        let mut take = |_: &Header, record: &RawRecord<'_>, _: &Bytes| {
             record.frame_headers(&mut Vec::new()).ok_or(Unreadable::Corrupt)?;
             found.push((record.offset, record.value.map(<[u8]>::to_vec)));
             Ok(found.len() % step != 0)
@@ -213,7 +219,7 @@ mod tests {
             // The sign of the length.
             bytes[start + 8] = 0x80;
             let mut scan = BatchScan::new(bytes.into(), 2, Vec::new(), true);
-            assert_eq!(scan.read(&mut Decompressor::default(), |_, _| Ok(true)), Err(Unreadable::Corrupt));
+            assert_eq!(scan.read(&mut Decompressor::default(), |_, _, _| Ok(true)), Err(Unreadable::Corrupt));
             assert_eq!(scan.offset(), offset);
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::fetched::{POLL_BYTES, Record, Spares};
@@ -70,10 +71,10 @@ pub struct Inlet<'a> {
 }
 
 impl Inlet<'_> {
-    /// Returns whether the poll has room for more.
-    #[inline]
-    pub fn record(&mut self, record: &Record<'_>) -> bool {
-        self.partition.take(record, self.needs);
+    /// Returns whether the poll has room for more. `buffer`: the one that has the record's value, if it can be shared.
+    #[inline(always)]
+    pub fn record(&mut self, record: &Record<'_>, buffer: Option<&Bytes>) -> bool {
+        self.partition.take(record, buffer, self.needs);
         self.taken.items += 1;
         self.taken.bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         self.taken.has_room()

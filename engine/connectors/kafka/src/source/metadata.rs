@@ -17,6 +17,7 @@ use crate::error::Result;
 use crate::frame;
 use crate::layout::{header_entry, wrong_metadata};
 
+#[derive(Clone)]
 pub enum Metadata {
     Topic,
     Partition,

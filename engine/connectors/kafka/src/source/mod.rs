@@ -36,9 +36,10 @@ use tiderace_base::ids::SplitId;
 use crate::connect::composite::{Continuation, SwitchPoint};
 use crate::connect::{
     AnySource, CheckpointListener, ConnectorStatus, CoreInit, EditContext, JobRun, LinkedSource, Options, PeerMessages,
-    PlannedSource, Position, Resumable, RunCheckpoints, SourceCapabilities, SourceReader, SourceRef, TableSpec,
+    PlannedSource, Position, Pushdown, Resumable, RunCheckpoints, SourceCapabilities, SourceReader, SourceRef, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
+use crate::format::filter::RowFilter;
 use crate::layout::Layout;
 use crate::login::Properties;
 use crate::options::{self, Kind};
@@ -70,15 +71,16 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
         rows: Arc::new(RowPlan::new(table, &layout, kind, scan.topics.only())?),
         scan: Arc::new(scan),
         notes: layout.notes(),
-        properties,
+        properties: Arc::new(properties),
         shared: LatestRun::default(),
         others: OnceLock::new(),
     }))
 }
 
+#[derive(Clone)]
 struct KafkaSource {
     scan: Arc<Scan>,
-    properties: Properties,
+    properties: Arc<Properties>,
     rows: Arc<RowPlan>,
     notes: Vec<String>,
     shared: LatestRun,
@@ -146,6 +148,7 @@ impl PlannedSource for KafkaSource {
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.peer_messages = Some(self);
+        capabilities.pushdown = Some(self);
         capabilities.linked = Some(self);
         capabilities.continuation = Some(self);
     }
@@ -180,6 +183,12 @@ impl PlannedSource for KafkaSource {
     fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
         // The assigner already received the positions of this worker's cores.
         self.open(init)
+    }
+}
+
+impl Pushdown for KafkaSource {
+    fn with_row_filter(&self, filter: &RowFilter) -> Option<SourceRef> {
+        Some(Arc::new(Self { rows: Arc::new(self.rows.with_filter(filter)?), ..self.clone() }))
     }
 }
 

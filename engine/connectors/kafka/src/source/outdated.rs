@@ -250,7 +250,7 @@ impl OrderCheck<'_> {
                 for message in run {
                     match message.error() {
                         None if message.offset() < span.offsets.end => {
-                            with_record(message, wanted, &mut headers, |record| records.push(record)).map_err(not_read)?;
+                            with_record(message, wanted, &mut headers, |record| records.push(record, None)).map_err(not_read)?;
                         }
                         // Committed records end where an open transaction begins.
                         Some(RDKafkaErrorCode::PartitionEOF) if message.offset() < span.offsets.end => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use rdkafka::error::RDKafkaErrorCode;
 use tiderace_base::ids::SplitId;
 
@@ -197,8 +198,8 @@ impl Partition {
         self.records.first_offset().is_some_and(|first| first < self.deliverable)
     }
 
-    #[inline]
-    pub fn take(&mut self, record: &Record<'_>, needs: &mut Needs) {
+    #[inline(always)]
+    pub fn take(&mut self, record: &Record<'_>, buffer: Option<&Bytes>, needs: &mut Needs) {
         let offset = record.head.offset;
         match self.split.start.end {
             _ if self.is_rewritten => {}
@@ -214,9 +215,11 @@ impl Partition {
                     }
                     Needs::Deletes(_) | Needs::Changes | Needs::Tombstones | Needs::Nothing => true,
                 };
-                self.skip_to(offset, needs, is_known && record.value.is_none());
+                if offset > self.fetched {
+                    self.skip_to(offset, needs, is_known && record.value.is_none());
+                }
                 self.note_read(offset, needs);
-                self.records.push(record);
+                self.records.push(record, buffer);
                 (self.fetched, self.is_at_end, self.history) = (offset + 1, false, History::HasRecords);
             }
         }
@@ -234,6 +237,7 @@ impl Partition {
         self.last.filter(|_| self.fetched == self.split.start.offset).map_or(self.fetched, |last| last.offset)
     }
 
+    #[inline(always)]
     fn note_read(&mut self, offset: i64, needs: &Needs) {
         self.is_untouched = false;
         let Some(backlog) = &mut self.backlog else { return };

@@ -406,6 +406,7 @@ impl Reader {
             }
             let is_parked = !partition.records.is_empty();
             if is_parked {
+                partition.records.detach();
                 self.touched.insert(number);
             } else {
                 self.spares.reclaim(&mut partition.records);

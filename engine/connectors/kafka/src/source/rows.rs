@@ -1,6 +1,7 @@
 //! Builds rows from records by joining the decoded key and value with the metadata.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -21,6 +22,7 @@ use crate::connect::{Rejected, SourceBatch, SourceEvent, TableSpec, UNCHANGED};
 use crate::error::record::value;
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
+use crate::format::filter::RowFilter;
 use crate::format::records::{Decoders, RecordDecoder, RecordTable};
 use crate::layout::{Layout, Part};
 use crate::options::Kind;
@@ -30,6 +32,7 @@ use crate::{frame, internal};
 const REPORTED_KEY_BYTES_MAX: usize = 256;
 
 /// Where a column comes from.
+#[derive(Clone)]
 enum Column {
     Key(usize),
     Value(usize),
@@ -41,6 +44,7 @@ enum Column {
     Stamp,
 }
 
+#[derive(Clone)]
 pub struct RowPlan {
     pub schema: SchemaRef,
     /// The columns of the primary key; empty unless it has them all.
@@ -110,10 +114,26 @@ impl RowPlan {
         })
     }
 
+    /// The same plan, whose values are decoded with `filter`; `None` if their format ignores it.
+    pub fn with_filter(&self, filter: &RowFilter) -> Option<Self> {
+        (self.values)().ok()?.set_filter(filter).then_some(())?;
+        let (make, filter) = (self.values.clone(), filter.clone());
+        let values = move || {
+            let mut decoder = make()?;
+            decoder.set_filter(&filter);
+            Ok(decoder)
+        };
+        Some(Self { values: Arc::new(values), ..self.clone() })
+    }
+
     /// The stamp of each row, if the table has stamps.
     pub fn stamps<'a>(&self, rows: &'a RecordBatch) -> impl Iterator<Item = RecordStamp> + use<'a> {
         let column = self.columns.iter().position(|column| matches!(column, Column::Stamp));
         column.into_iter().flat_map(|at| rows.column(at).as_binary_view()).flatten().filter_map(RecordStamp::decode)
+    }
+
+    fn ignores(&self, record: &Record<'_>) -> bool {
+        record.value.is_none() && self.kind == Kind::Plain
     }
 
     /// The value of [`UNCHANGED`] for an update that lacks these value columns.
@@ -131,6 +151,25 @@ pub struct Run<'a> {
     pub records: &'a Fetched,
     /// Records from this offset on stay where they are.
     pub end: i64,
+}
+
+/// The records that a poll has consumed, numbered through its runs.
+struct Consumed<'a> {
+    runs: &'a [Run<'a>],
+    /// The ordinal after each run.
+    ends: Vec<usize>,
+}
+
+impl<'a> Consumed<'a> {
+    fn count(&self) -> usize {
+        self.ends.last().copied().unwrap_or(0)
+    }
+
+    fn get(&self, ordinal: usize) -> (&'a PartitionOffset, Record<'a>) {
+        let at = self.ends.partition_point(|end| *end <= ordinal);
+        let first = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        (self.runs[at].position, self.runs[at].records.get(ordinal - first))
+    }
 }
 
 #[derive(Default)]
@@ -180,35 +219,23 @@ impl RowMaker {
 
     /// Appends a batch for each run. All are slices of one, so that many small partitions cost no more than a large one.
     pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Progress> {
-        let (mut progress, mut ends) = (Progress::default(), Vec::new());
-        let mut records = Vec::with_capacity(runs.iter().map(|run| run.records.iter().len()).sum());
+        let (mut progress, mut records) = (Progress::default(), Consumed { runs, ends: Vec::new() });
         for run in runs {
-            let mut taken = 0;
-            for record in run.records.iter().take_while(|record| record.head.offset < run.end) {
-                if record.value.is_none() && self.plan.kind == Kind::Plain {
-                    progress.tombstones += 1;
-                } else if let Some(what) = self.push(records.len() as u64, &record)? {
-                    progress.waits_for = Some(what);
-                    break;
-                } else {
-                    records.push((run.position, record));
-                }
-                taken += 1;
-            }
+            let taken = self.push_all(run, records.count(), &mut progress)?;
             progress.taken.push(taken);
-            ends.push(records.len());
+            records.ends.push(records.count() + taken);
         }
-        if records.is_empty() {
+        if records.count() == 0 {
             return Ok(progress);
         }
         let Decoded { rows, weights, lines, rejected } = self.finish(&records)?;
         let (mut rejected, mut first) = (rejected.into_iter().peekable(), 0);
-        for (run, end) in runs.iter().zip(ends) {
+        for (run, end) in runs.iter().zip(records.ends.iter().copied()) {
             let count = lines.partition_point(|record| *record < end as i64) - first;
             let located = |bad: Rejected| Rejected {
                 origin: format!("{}{}", Rejected::PARTITION, run.position.name()),
-                position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
-                message: rejection_message(&bad, bad.position.map(|record| &records[record as usize].1)),
+                position: bad.position.map(|record| records.get(record as usize).1.head.offset as u64),
+                message: rejection_message(&bad, bad.position.map(|record| records.get(record as usize).1).as_ref()),
                 ..bad
             };
             let rejected: Vec<_> =
@@ -224,6 +251,56 @@ impl RowMaker {
             first += count;
         }
         Ok(progress)
+    }
+
+    /// Gives the formats a run's records, with ordinals from `first` on, until one waits. Returns how many they took.
+    fn push_all(&mut self, run: &Run<'_>, first: usize, progress: &mut Progress) -> Result<usize> {
+        let (count, mut at) = (run.records.count_below(run.end), 0);
+        // The values from `at` on that are in one buffer, and the end of the records that may be decoded there.
+        let (mut input, mut values, mut plain_end) = (&[][..], &[][..], 0);
+        while at < count {
+            if values.is_empty() {
+                (input, values) = run.records.adjacent_values(at..count);
+            }
+            if plain_end <= at {
+                plain_end = self.end_of_plain(run.records, at..at + values.len())?;
+            }
+            let decoded = self.values.push_run((first + at) as u64, input, &values[..plain_end - at]);
+            if let Some(keys) = &mut self.keys {
+                let present = (at..at + decoded).filter_map(|at| Some((first + at, run.records.get(at).key?)));
+                present.for_each(|(ordinal, key)| keys.push(ordinal as u64, key));
+            }
+            (at, values) = (at + decoded, values.get(decoded + 1..).unwrap_or_default());
+            if at == count {
+                break;
+            }
+            let record = run.records.get(at);
+            if self.plan.ignores(&record) {
+                progress.tombstones += 1;
+            } else if let Some(what) = self.push((first + at) as u64, &record)? {
+                progress.waits_for = Some(what);
+                break;
+            }
+            at += 1;
+        }
+        Ok(at)
+    }
+
+    /// The first of these records that needs more than a `push` of its key and its value.
+    fn end_of_plain(&mut self, records: &Fetched, among: Range<usize>) -> Result<usize> {
+        if self.plan.marks_unchanged || self.keys.as_ref().is_some_and(|keys| keys.reads_schema_header()) {
+            return Ok(among.start);
+        }
+        if self.keys.is_some() || self.reads_schema_headers {
+            for at in among.clone() {
+                let Record { key, headers, .. } = records.get(at);
+                let waits_for = self.keys.as_mut().zip(key).map_or(Ok(None), |(keys, key)| keys.waits_for(key))?;
+                if waits_for.is_some() || frame::headers(headers).any(|(name, _)| frame::SCHEMA_HEADERS.contains(&&*name)) {
+                    return Ok(at);
+                }
+            }
+        }
+        Ok(among.end)
     }
 
     /// Gives a record to the formats, unless one waits for something.
@@ -256,12 +333,12 @@ impl RowMaker {
     }
 
     /// The rows of all records, in the table's schema.
-    fn finish(&mut self, records: &[(&PartitionOffset, Record<'_>)]) -> Result<Decoded> {
+    fn finish(&mut self, records: &Consumed<'_>) -> Result<Decoded> {
         let mut all = self.values.finish()?;
         let (mut of_key, mut of_value) = (Vec::new(), all.rows.columns().to_vec());
         if let Some(keys) = &mut self.keys {
             let keys = keys.finish()?;
-            let joined = join(records, &keys, &mut all, self.plan.needs_key);
+            let joined = join(records, &keys, &mut all, &self.plan);
             of_key = picked(&keys.rows, joined.keys).map_err(internal)?;
             of_value = picked(&all.rows, joined.values).map_err(internal)?;
             (all.lines, all.weights) = (joined.records, Weights::from_vec(joined.weights));
@@ -281,10 +358,10 @@ impl RowMaker {
                     lacking().map(|lacking| lacking.map(|lacking| self.plan.bitmap(lacking))).collect();
                 Ok(Arc::new(bitmaps) as ArrayRef)
             }
-            Column::Stamp => Ok(stamps(self.stamp, all.lines.iter().map(|record| records[*record as usize]))),
+            Column::Stamp => Ok(stamps(self.stamp, all.lines.iter().map(|record| records.get(*record as usize)))),
             Column::Value(at) => Ok(of_value[*at].clone()),
             Column::OfFormat(at) => Ok(of_value[self.plan.value_columns + at].clone()),
-            Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records[*record as usize])),
+            Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records.get(*record as usize))),
         });
         let (columns, options) =
             (columns.collect::<Result<Vec<_>, _>>(), RecordBatchOptions::new().with_row_count(Some(all.lines.len())));
@@ -316,18 +393,22 @@ pub fn is_update_before(record: &Record<'_>) -> bool {
 }
 
 /// Pairs keys and values by their records. A record is bad if either is; it then appears once in `values.rejected`.
-fn join(records: &[(&PartitionOffset, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
+fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &RowPlan) -> Joined {
     let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
     let mut bad_keys = keys.rejected.iter().peekable();
     let (mut joined, mut key, mut value) = (Joined::default(), 0..0, 0..0);
-    for (ordinal, (_, record)) in records.iter().enumerate() {
+    for ordinal in 0..records.count() {
+        let (_, record) = &records.get(ordinal);
+        if plan.ignores(record) {
+            continue;
+        }
         let next =
             |lines: &[i64], from: usize| from..from + lines[from..].iter().take_while(|line| **line == ordinal as i64).count();
         (key, value) = (next(&keys.lines, key.end), next(&values.lines, value.end));
         let position = Some(ordinal as u64);
         let rejection = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
             (Some(bad), _) => Some((bad.code, format!("invalid key: {}", bad.message))),
-            (None, 0) if needs_key => Some((Code::MissingField, "the record has no key".to_owned())),
+            (None, 0) if plan.needs_key => Some((Code::MissingField, "the record has no key".to_owned())),
             (None, 0 | 1) => None,
             (None, _) => Some((Code::BadRecord, "the key decodes to more than one row".to_owned())),
         };

@@ -317,3 +317,29 @@ fn a_poll_never_ends_inside_an_update() {
     }));
     assert!(sizes.len() > 2 && sizes[..sizes.len() - 1].iter().all(|rows| rows % 2 == 0), "{sizes:?}");
 }
+
+#[test]
+fn rows_that_are_decoded_in_place_keep_their_keys_and_offsets_and_move_the_watermark_if_filtered() {
+    let broker = &*SHARED;
+    broker.topic("in_place", 2);
+    let value = |n: i32| match n % 100 {
+        17 => "NULL".to_owned(),
+        42 => format!(r#"{{"n":{n},"s":"\x"}}"#),
+        _ => format!(r#"{{"n":{n},"s":"text \\ number {n}"}}"#),
+    };
+    broker.send("in_place", (0..1000).map(|n| (n % 2, format!("k{n}"), value(n))));
+    let head = TIMED.replace("n BIGINT", "k STRING, n BIGINT, s STRING, o BIGINT METADATA FROM 'offset' VIRTUAL");
+    let formats = "'key.format' = 'raw', 'key.fields' = 'k', 'value.format' = 'json', 'value.fields-include' = 'EXCEPT_KEY'";
+    // Only rejected rows can close the window.
+    let query = "CREATE VIEW early AS SELECT * FROM t WHERE n < 500 AND o >= 5;
+        CREATE MATERIALIZED VIEW v AS SELECT k, o, max(s) AS s FROM TUMBLE(early, ts, INTERVAL '15' MINUTE)
+        GROUP BY window_start, window_end, k, o;";
+    let pipeline = job(&(broker.table(&head, "in_place", &[formats, "'on_error' = 'skip'"]) + query)).cores(1).start().unwrap();
+    assert!(pipeline.explain().contains("s in filtered rows"), "{}", pipeline.explain());
+    let good = (10..500).filter(|n| !matches!(n % 100, 17 | 42));
+    let expected = sorted(good.map(|n| format!(r"k{n} {} text \ number {n}", n / 2)));
+    until(|| view(&pipeline).len() >= expected.len() && pipeline.progress().node("t").unwrap().rows_in == 990);
+    assert_eq!(view(&pipeline), expected);
+    pipeline.stop().unwrap();
+    assert_eq!(pipeline.progress().node("t").unwrap().rejected, [(Code::BadRecord, 10)]);
+}

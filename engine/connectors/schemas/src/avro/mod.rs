@@ -2,6 +2,7 @@
 
 mod debezium;
 mod derive;
+mod flat;
 mod read;
 mod schema;
 mod write;
@@ -20,10 +21,10 @@ use crate::options::FormatOptions;
 use crate::registry::{Language, Proposal, Registered, Registry, Subject};
 use debezium::{ChangeReader, ChangeWriter, envelope};
 use derive::Mapping;
-use read::{Columns, Root, Rows};
+use read::{Columns, Rows};
 use schema::{Type, Types};
 
-const AVRO: Language = "AVRO";
+pub const AVRO: Language = "AVRO";
 const PLACEHOLDER: &str = "debezium-avro-confluent.unavailable-value-placeholder";
 const SCHEMA_DOC: &str = "The Avro schema. A sink writes with it; a source applies its defaults and aliases to older records.";
 
@@ -137,11 +138,10 @@ fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, 
     let mut types = Types::default();
     let (writer, reader) = (types.add(written)?, wanted.map(|wanted| types.add(wanted)).transpose()?);
     Ok(match shape {
-        Shape::Rows if types.is_bytes(writer) => Box::new(read::RawBytes {
-            rows: Rows { root: Root::new(&types, writer, reader, columns)?, types },
-            buffer: Vec::new(),
-        }),
-        Shape::Bare | Shape::Rows => Box::new(Rows { root: Root::new(&types, writer, reader, columns)?, types }),
+        Shape::Rows if types.is_bytes(writer) => {
+            Box::new(read::RawBytes { rows: Rows::new(types, writer, reader, columns)?, buffer: Vec::new() })
+        }
+        Shape::Bare | Shape::Rows => Box::new(Rows::new(types, writer, reader, columns)?),
         Shape::Changes { are_whole, placeholder } => {
             Box::new(ChangeReader::new(types, writer, reader, columns, *are_whole, placeholder)?)
         }

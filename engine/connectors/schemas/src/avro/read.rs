@@ -1,9 +1,13 @@
 //! Decodes Avro's binary encoding into columns.
 
+use std::ops::Range;
+
 use arrow::datatypes::{DataType, Field, Fields};
 use tiderace_base::error::Code;
 use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, close_list, flaw};
+use tiderace_connect::format::stage::Stage;
 
+use super::flat::Flat;
 use super::schema::{Meaning, Member, Plain, STEPS_MAX, Type, TypeId, Types, UUID_BYTES, Unit};
 use super::write::default_bytes;
 use crate::datum::{Datum, mismatch, position};
@@ -313,11 +317,28 @@ pub fn skip(types: &Types, id: TypeId, input: &mut Input<'_>, depth: usize) -> D
 
 /// A row for each record.
 pub struct Rows {
-    pub types: Types,
-    pub root: Root,
+    types: Types,
+    root: Root,
+    flat: Option<Flat>,
+}
+
+impl Rows {
+    /// See [`Root::new`].
+    pub fn new(types: Types, writer: TypeId, reader: Option<TypeId>, columns: &Columns) -> Result<Self, String> {
+        let root = Root::new(&types, writer, reader, columns)?;
+        Ok(Self { flat: Flat::new(&types, &root, &columns.built), types, root })
+    }
 }
 
 impl RowReader for Rows {
+    fn can_stage(&self) -> bool {
+        self.flat.is_some()
+    }
+
+    fn stage(&self, input: &[u8], record: Range<usize>, stage: &mut Stage<'_>) -> Option<()> {
+        self.flat.as_ref()?.read(input, record, stage)
+    }
+
     fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()> {
         let mut input = Input::new(record);
         self.root.read(&self.types, &mut input, fields)?;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use serde_json::{Value, json};
 use tiderace_engine::Pipeline;
+use tiderace_engine::connect::random::{RandomStream, below_wide};
 use tiderace_engine::connect::{Options, RowKind};
 use tiderace_engine::error::Code;
 use tiderace_engine::format::Decoded;
@@ -206,4 +207,89 @@ fn a_long_value_that_debezium_did_not_send_is_marked_for_upserts_and_otherwise_r
     let inserts = [record(b"<same>", &[], b'c'), record(UNSENT, &[], b'c')];
     let (_, outcomes) = decode(&mut *decoder(&case, &registry(&case).0), &inserts);
     assert!(outcomes[0] == "TR-3108" && outcomes[1].is_array(), "{outcomes:?}");
+}
+
+/// A record of [`FLAT_FIELDS`], each in a union with null; sometimes damaged.
+fn flat_record(below: &mut impl FnMut(u64) -> u64) -> Vec<u8> {
+    let mut record = Vec::new();
+    for (at, (.., kind, size)) in FLAT_FIELDS.into_iter().enumerate() {
+        let is_null = below(12) == 0;
+        record.push(if is_null == (at % 2 == 0) { 0 } else { 2 });
+        match kind {
+            _ if is_null => {}
+            "string" | "bytes" => {
+                let length = below(size);
+                record.push(2 * length as u8);
+                record.extend((0..length).map(|_| below(128) as u8));
+            }
+            "float" | "double" => record.extend((0..size).map(|_| below(256) as u8)),
+            _ => {
+                let mut number = below(u64::MAX) >> (63 - below(size));
+                while number >= 0x80 {
+                    record.push(number as u8 | 0x80);
+                    number >>= 7;
+                }
+                record.push(number as u8);
+            }
+        }
+    }
+    let at = below(record.len() as u64) as usize;
+    match below(30) {
+        0 => record.truncate(at),
+        1..4 => record[at] = below(256) as u8,
+        _ => {}
+    }
+    record
+}
+
+/// The SQL type, the logical type, Avro's type, and the most bits of a number or bytes of another value. Some are out of range.
+const FLAT_FIELDS: [(&str, &str, &str, u64); 10] = [
+    ("BIGINT NOT NULL", "", "long", 64),
+    ("SMALLINT", "", "int", 17),
+    ("STRING", "", "string", 60),
+    ("BOOLEAN", "", "boolean", 1),
+    ("REAL", "", "float", 4),
+    ("DOUBLE", "", "double", 8),
+    ("DECIMAL(14, 2)", "decimal", "bytes", 7),
+    ("DATE", "date", "int", 23),
+    ("TIMESTAMP_LTZ(3)", "timestamp-millis", "long", 50),
+    ("STRING", "", "string", 20),
+];
+
+#[test]
+fn avro_records_are_read_in_place_as_one_by_one() {
+    let fields = FLAT_FIELDS.iter().enumerate().map(|(at, (_, logical, kind, _))| {
+        let mut branches = [json!("null"), json!({ "type": kind, "logicalType": logical, "precision": 14, "scale": 2 })];
+        branches.rotate_left(at % 2);
+        json!({ "name": format!("c{at}"), "type": branches })
+    });
+    let schema = json!({ "type": "record", "name": "r", "fields": Vec::from_iter(fields) });
+    for seed in 0..6 {
+        let (random, mut indexes) = (RandomStream::new(seed, 0), 0..);
+        let mut below = |bound| below_wide(random.word(indexes.next().unwrap()), bound);
+        let columns = (0..).zip(FLAT_FIELDS).filter(|(at, _)| at % 4 != seed).map(|(at, (sql, ..))| format!("c{at} {sql}, "));
+        let mut case = Case::new("avro-confluent", &(String::from_iter(columns) + "absent ARRAY<INT>"), &[]);
+        case.schemas.push(json!({ "schema": schema.to_string() }));
+        let records = Vec::from_iter((0..1000).map(|_| [vec![0; 5], flat_record(&mut below)].concat()));
+        let mut decoder = decoder(&case, &registry(&case).0);
+        let (expected, _) = decode(&mut *decoder, &records);
+
+        let (input, mut end, mut at, mut in_place) = (records.concat(), 0, 0, 0);
+        let spans = Vec::from_iter(records.iter().map(|record| {
+            end += record.len();
+            end - record.len()..end
+        }));
+        while at < records.len() {
+            let count = decoder.push_run(at as u64, &input, &spans[at..]);
+            records.get(at + count).inspect(|record| decoder.push((at + count) as u64, record));
+            (at, in_place) = (at + count + 1, in_place + count);
+        }
+        let actual = decoder.finish().unwrap();
+        assert!(in_place > 500 && in_place + 30 > actual.lines.len() && actual.rejected.len() > 50, "seed {seed}: {in_place}");
+        assert_eq!(
+            (actual.rejected, actual.lines, actual.rows),
+            (expected.rejected, expected.lines, expected.rows),
+            "seed {seed}"
+        );
+    }
 }

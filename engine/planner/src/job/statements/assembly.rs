@@ -244,6 +244,7 @@ impl ScriptPlanner<'_> {
         if !errors.is_empty() {
             return Err(errors);
         }
+        crate::stream::io::decoder_filter::push_down(&mut builder);
         for chain in builder.plan.nodes.iter_mut().filter_map(|node| node.op.chain_mut()) {
             jit::enable(chain, self.compilation);
         }

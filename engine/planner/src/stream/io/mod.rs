@@ -4,6 +4,7 @@ pub(crate) mod changelog;
 mod composite;
 mod computed;
 pub(crate) mod declared_length;
+pub(crate) mod decoder_filter;
 mod key_origins;
 pub(crate) mod keyed_sink;
 pub(crate) mod local_times;

@@ -38,10 +38,11 @@ use super::listing::{FileInfo, Pattern, stat_file};
 use super::{ALLOW_SHORTER, parquet, partition};
 use crate::connect::lookup::Snapshot;
 use crate::connect::{
-    ConnectorStatus, CoreInit, JobRun, KnownInput, LookupSource, PeerMessages, PlannedSource, Position, Resumable,
+    ConnectorStatus, CoreInit, JobRun, KnownInput, LookupSource, PeerMessages, PlannedSource, Position, Pushdown, Resumable,
     SourceCapabilities, SourceReader, SourceRef, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
+use crate::format::filter::RowFilter;
 use crate::format::{Decoder, Format, FormatKind, TextOptions, debezium};
 use crate::ids::{CoreId, SplitId};
 use crate::s3::{Access, in_parallel};
@@ -75,6 +76,7 @@ struct Shared {
     envelope: Vec<(FieldRef, String)>,
     format: Format,
     text: TextOptions,
+    filter: Option<RowFilter>,
     compression: Option<Compression>,
     monitor_interval: Option<Duration>,
     allows_shorter_files: bool,
@@ -151,6 +153,7 @@ impl FileSource {
             envelope,
             format,
             text,
+            filter: None,
             compression,
             monitor_interval,
             allows_shorter_files: options.bool(ALLOW_SHORTER)?.unwrap_or(false),
@@ -291,7 +294,9 @@ impl Shared {
     }
 
     fn decoder(&self) -> Result<Box<dyn Decoder>> {
-        self.text.decoder_with_metadata(&self.format, &self.data, &self.declared, &self.envelope)
+        let mut decoder = self.text.decoder_with_metadata(&self.format, &self.data, &self.declared, &self.envelope)?;
+        self.filter.iter().for_each(|filter| decoder.set_filter(filter));
+        Ok(decoder)
     }
 
     fn compression_of(&self, path: &Path) -> Compression {
@@ -349,6 +354,7 @@ impl PlannedSource for FileSource {
         capabilities.supports_workers = true;
         capabilities.resumable = Some(self);
         capabilities.peer_messages = Some(self);
+        capabilities.pushdown = Some(self);
         capabilities.lookups = Some(self);
         capabilities.known_input = Some(self);
     }
@@ -420,6 +426,13 @@ impl PeerMessages for FileSource {
 
     fn receive_peer_message(&self, from: usize, message: &[u8]) -> Result<()> {
         self.mailbox().map_or(Ok(()), |mailbox| mailbox.receive(from, message, &self.lull))
+    }
+}
+
+impl Pushdown for FileSource {
+    fn with_row_filter(&self, filter: &RowFilter) -> Option<SourceRef> {
+        matches!(self.shared.format.kind, FormatKind::Json(_) | FormatKind::DebeziumJson(_))
+            .then(|| Self::from_shared(Shared { filter: Some(filter.clone()), ..Shared::clone(&self.shared) }))
     }
 }
 

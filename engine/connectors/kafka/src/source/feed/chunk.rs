@@ -34,14 +34,14 @@ impl Chunk {
     pub fn deliver(&mut self, inlet: &mut Inlet<'_>, wants_headers: bool, scratch: &mut Scratch) -> Result<Read> {
         if let Some(batches) = &mut self.batches {
             let Scratch { decompressor, headers } = scratch;
-            let read = batches.read(decompressor, |batch, record| {
+            let read = batches.read(decompressor, |batch, record, buffer| {
                 if wants_headers {
                     headers.clear();
                     record.frame_headers(headers).ok_or(Unreadable::Corrupt)?;
                 }
                 let (is_append_time, leader_epoch) = (batch.has_append_time(), batch.leader_epoch);
                 let head = &Head { offset: record.offset, time_ms: record.time_ms, is_append_time, leader_epoch };
-                Ok(inlet.record(&Record { head, key: record.key, value: record.value, headers }))
+                Ok(inlet.record(&Record { head, key: record.key, value: record.value, headers }, Some(buffer)))
             });
             match read {
                 Ok(true) => {}

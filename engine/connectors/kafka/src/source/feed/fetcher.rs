@@ -35,6 +35,8 @@ const FIRST_FAILURES_MAX: u32 = 10;
 const IDLE_MAX: Duration = Duration::from_secs(180);
 /// The longest wait while a connection or a lookup is backing off.
 const RETRY_STEP: Duration = Duration::from_millis(20);
+/// A poll keeps each response of which it has taken a record, so it ends before it takes more than this many.
+const POLL_RESPONSES_MAX: u64 = 4;
 
 /// librdkafka's settings, with its defaults and its spelling of values.
 struct Settings {
@@ -290,7 +292,7 @@ impl Feed for Fetcher {
     }
 
     fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read> {
-        let mut deadline = Instant::now() + wait;
+        let (mut deadline, earlier_responses) = (Instant::now() + wait, self.responses);
         while intake.taken.has_room() {
             if let Some((number, chunk)) = self.chunks.front_mut() {
                 let read = intake.partition(*number, |inlet| chunk.deliver(inlet, self.wants_headers, &mut self.scratch));
@@ -299,6 +301,9 @@ impl Feed for Fetcher {
                     Some(read) => return Ok(read),
                 }
                 continue;
+            }
+            if intake.taken.items > 0 && self.responses - earlier_responses >= POLL_RESPONSES_MAX {
+                break;
             }
             let has_received = match self.advance() {
                 Ok(has_received) => has_received,

@@ -141,7 +141,7 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
     match message.error() {
         Some(RDKafkaErrorCode::PartitionEOF) => inlet.end(offset),
         Some(error) => inlet.error(error, offset)?,
-        None => match with_record(message, wanted, headers, |record| inlet.record(record)) {
+        None => match with_record(message, wanted, headers, |record| inlet.record(record, None)) {
             Ok(has_room) => return Ok(has_room),
             Err(error) => inlet.error(error, offset)?,
         },
