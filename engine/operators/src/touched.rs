@@ -10,6 +10,7 @@ use tiderace_storage::{KeyBatch, PointTable, RecordRef, Shard, TableId};
 use super::OpCx;
 use super::aggregate::aggregates::OPERATOR_SCRATCH_AT;
 use super::aggregate::arithmetic::numeric::array;
+use super::aggregate::{Access, Aggregates};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::Keys;
 
@@ -115,12 +116,17 @@ impl Touched {
         &self.before[which.start * slot_width..which.end * slot_width]
     }
 
-    /// Loads the records of some groups; returns `false` while they are loading, so call again.
-    pub(super) fn fetch(&self, which: Range<usize>, table: TableId, record_width: usize, cx: &mut OpCx<'_>) -> bool {
-        match &self.names {
-            Names::References(_) => true,
-            Names::Keys(keys) => cx.fetch(table, record_width, &some(keys, which)),
-        }
+    /// Loads what the old and new results of some groups need; returns `false` while that is loading, so call again.
+    pub(super) fn load(
+        &self,
+        which: Range<usize>,
+        table: TableId,
+        aggregates: &mut Aggregates,
+        cx: &mut OpCx<'_>,
+    ) -> Result<bool> {
+        let Names::Keys(keys) = &self.names else { return Ok(true) };
+        let before = self.before(which.clone(), aggregates.slot_width());
+        aggregates.load(cx, table, &some(keys, which), Access::Evaluate(before))
     }
 
     /// The records of some groups. None may have been removed since it was recorded.
@@ -145,7 +151,8 @@ impl Touched {
     }
 }
 
-fn some(keys: &Keys, which: Range<usize>) -> KeyBatch<'_> {
+/// A range of `keys`.
+pub(super) fn some(keys: &Keys, which: Range<usize>) -> KeyBatch<'_> {
     KeyBatch { bytes: &keys.bytes, offsets: &keys.offsets[which.start..=which.end], hashes: &keys.hashes[which] }
 }
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tiderace_storage::{
-    Completion, Device, DeviceOp, Done, KeyBatch, Residency, Shard, ShardOptions, SimDevice, StoreError, StoreOptions, TableId,
-    TableLayout, Token, open_device,
+    Completion, Device, DeviceOp, Done, FileName, KeyBatch, Residency, Shard, ShardOptions, SimDevice, StoreError, StoreOptions,
+    TableId, TableLayout, Token, open_device,
 };
 
 const TABLE: TableId = TableId(1);
@@ -21,6 +21,7 @@ struct Reads {
     syncs: usize,
     /// Operations don't complete.
     is_stalled: bool,
+    has_cache: bool,
 }
 
 #[derive(Debug)]
@@ -41,6 +42,14 @@ impl Device for Counting {
             ops.iter().filter(|op| matches!(op, DeviceOp::Sync { .. } | DeviceOp::WriteSync { .. } | DeviceOp::SyncDir)).count();
         reads.submissions += usize::from(!lengths.is_empty());
         self.0.submit_all(ops)
+    }
+
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        let reads = self.1.lock().unwrap();
+        // The first page isn't cached.
+        let is_read = reads.has_cache && offset >= 64 << 10 && self.0.read_cached(file, offset, into);
+        into[0] ^= u8::from(reads.are_damaged);
+        is_read
     }
 
     fn poll(&mut self, done: &mut Vec<Completion>) {
@@ -145,5 +154,36 @@ fn a_fetch_waits_for_a_slow_device_to_free_memory() {
     assert_eq!(shard.fetch(TABLE, WIDTH, &batch), Ok(Residency::Pending(0)));
     reads.lock().unwrap().is_stalled = false;
     fetch(&mut shard, &[777]).unwrap();
+    assert_eq!(shard.store_counts().pages_waited_for, waited);
+}
+
+#[test]
+fn only_what_the_page_cache_lacks_is_queued() {
+    // Not the usual temporary folder, which may be a tmpfs: that refuses reads that mustn't wait.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut shard, reads) = filled(open_device(directory.path(), true).unwrap().0);
+    reads.lock().unwrap().has_cache = true;
+    let waited = shard.store_counts().pages_waited_for;
+    fetch(&mut shard, &[50_000, 300, 9001, 9000, 50_000, 70_000]).unwrap();
+    assert_eq!((reads.lock().unwrap().count, shard.store_counts().pages_waited_for), (1, waited));
+    reads.lock().unwrap().are_damaged = true;
+    assert!(matches!(fetch(&mut shard, &[30_000]), Err(StoreError::Damaged { .. })));
+}
+
+#[test]
+fn a_scan_of_keys_sees_each_once_and_never_waits() {
+    let (mut shard, reads) = filled(Box::new(SimDevice::new(1)));
+    let (waited, mut seen, mut cursor) = (shard.store_counts().pages_waited_for, Vec::new(), Some(0));
+    for turn in 0.. {
+        let Some(at) = cursor else { break };
+        reads.lock().unwrap().is_stalled = turn % 8 < 4;
+        cursor = shard.scan_keys(TABLE, at, 700, |_, key| seen.push(u64::from_le_bytes(key.try_into().unwrap())));
+        reads.lock().unwrap().is_stalled = false;
+        assert!(shard.used_bytes() <= shard.budget_bytes());
+        // Moves a record before or behind the cursor.
+        fetch(&mut shard, &[turn * 61_803 % KEYS]).unwrap();
+    }
+    seen.sort_unstable();
+    assert!(seen.into_iter().eq(0..KEYS));
     assert_eq!(shard.store_counts().pages_waited_for, waited);
 }

@@ -1,6 +1,6 @@
 //! A compiled set of calls: the layout of a group's slot, the loops that add rows to it, and the results.
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, Field, Int32Type, SchemaRef};
 use foldhash::HashSet;
@@ -17,11 +17,11 @@ use super::numbers::in_group;
 use super::sets::{DistinctSet, Multiset, SketchSet};
 use super::state::{HANDLE_BYTES, Locals, Part, StateKind, WeightSlice};
 use super::value::{Handle, Values};
+use crate::SLICE_ROWS;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{Keys, RowCodec};
 pub use crate::state::TableIds;
-use crate::{OpCx, SLICE_ROWS};
 
 /// Bytes before the states of a slot: `rows: i64`, the group's index in the current batch (`u32`, scratch), and a `u32` for the
 /// operator's own scratch. Scratch is valid only if the list that it points to agrees, so it needs no reset.
@@ -116,11 +116,13 @@ pub struct Aggregates {
     pub(super) evaluations: Vec<(Evaluation, DataType)>,
     pub(super) orders: Vec<Order>,
     pub(super) values: Values,
-    next_id: u64,
+    pub(super) next_id: u64,
     /// Whether sums were ever moved to the value table; then groups must be forgotten one by one.
     has_far: bool,
     has_layout_1: bool,
     extra: usize,
+    /// Steps are halved this many times, because groups were larger than assumed.
+    pub(super) step_halvings: u32,
     // One batch's scratch.
     weights: Vec<Vec<i64>>,
     resolved: Vec<Resolved>,
@@ -150,6 +152,7 @@ impl Aggregates {
             has_far: false,
             has_layout_1: false,
             extra: 0,
+            step_halvings: 0,
             weights: Vec::new(),
             resolved: Vec::new(),
             group_indexes: Vec::new(),
@@ -282,31 +285,6 @@ impl Aggregates {
     #[must_use]
     pub fn distinct_columns(&self) -> Vec<usize> {
         self.distincts.iter().map(|s| s.column).collect()
-    }
-
-    /// Loads the state that the groups of a batch keep outside their slots: row `i` belongs to the group `records[i]` of table
-    /// `groups`, if that exists. Returns `false` while it is being loaded from the device.
-    pub(crate) fn prepare(
-        &mut self,
-        cx: &mut OpCx<'_>,
-        groups: TableId,
-        records: &[Option<RecordRef>],
-        batch: &RecordBatch,
-    ) -> Result<bool> {
-        if self.distincts.is_empty() {
-            return Ok(true);
-        }
-        let table = cx.shard.point(groups, self.record_width());
-        self.row_ids.clear();
-        self.row_ids.extend(records.iter().map(|r| r.map_or(0, |record| u64::from_le_bytes(array(table.value(record), ID_AT)))));
-        let mut columns = Columns::new(batch);
-        let (mut keys, mut is_there) = (Keys::default(), true);
-        for set in &self.distincts {
-            set.keys_of(&columns.array(set.column)?, &self.row_ids, &mut keys)?;
-            let (table, value_width) = set.table();
-            is_there &= cx.fetch(table, value_width, &keys.as_batch());
-        }
-        Ok(is_there)
     }
 
     /// The table of the distinct values of one set, with keys made by the caller, and the width of its values.
@@ -808,13 +786,9 @@ impl Aggregates {
             let id = if has_id { u64::from_le_bytes(array(slot, ID_AT)) } else { 0 };
             let (mut handles, mut entries) = (Vec::new(), Vec::new());
             for state in &self.states {
-                match state.kind {
-                    StateKind::Best { .. } | StateKind::SetValue { .. } => handles.push(array::<HANDLE_BYTES>(slot, state.at)),
-                    StateKind::SumFloat(_) | StateKind::Moments { .. } => {
-                        handles.extend(far_handle(&slot[state.at..]).map(|handle| array::<HANDLE_BYTES>(handle, 0)));
-                    }
-                    StateKind::Entries(set) => entries.push((set, i64::from_le_bytes(array(slot, state.at)))),
-                    _ => {}
+                handles.extend(state.handle(slot).map(|handle| array::<HANDLE_BYTES>(handle, 0)));
+                if let StateKind::Entries(set) = state.kind {
+                    entries.push((set, i64::from_le_bytes(array(slot, state.at))));
                 }
             }
             let values = shard.point(self.values.table, 0);

@@ -14,6 +14,7 @@ use super::aggregates::Aggregates;
 use super::arithmetic::numeric::array;
 use super::call::AggregateCall;
 use super::evaluate::Evaluated;
+use super::load::Access;
 use super::migrate::Gaps;
 use crate::batch::{DeltaBatch, Weights};
 use crate::connect::Rejected;
@@ -23,6 +24,7 @@ use crate::format::cells::row_json;
 use crate::group_finder::GroupFinder;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
+use crate::state::loading::step_rows_of;
 use crate::state::{TableIds, Tables, stateful};
 use crate::touched::Touched;
 use crate::types::data_type_name;
@@ -204,17 +206,17 @@ impl GroupAggregate {
         self.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
     }
 
-    fn touch_global(&mut self, shard: &mut Shard, rows: usize) {
+    fn set_global_key(&mut self) {
         self.keys.clear();
         self.keys.push(&[], crate::key::hash(&[]));
-        self.touch(shard, rows);
     }
 
     /// Emits the changes of the next groups of the epoch; returns `false` while they are being loaded from the device.
     fn emit_slice(&mut self, is_last: bool, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
         let width = self.aggregates.slot_width();
-        let which = self.emitted..(self.emitted + SLICE_ROWS / 2).min(self.touched.len());
-        if !self.touched.fetch(which.clone(), self.groups, self.aggregates.record_width(), cx) {
+        let which =
+            self.emitted..(self.emitted + self.aggregates.step_rows(cx.shard).min(SLICE_ROWS / 2)).min(self.touched.len());
+        if !self.touched.load(which.clone(), self.groups, &mut self.aggregates, cx)? {
             return Ok(false);
         }
         let mut records = std::mem::take(&mut self.records);
@@ -276,11 +278,15 @@ impl GroupAggregate {
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         }
         self.records = records;
+        // With a device the other groups are listed by key, so these can go while they are in memory.
+        if cx.shard.has_device() {
+            self.remove_dead(cx.shard);
+        }
         Ok(true)
     }
 
-    /// Removes groups without rows, and the epoch's copies.
-    fn finish_epoch(&mut self, shard: &mut Shard) {
+    /// Removes groups without rows.
+    fn remove_dead(&mut self, shard: &mut Shard) {
         if !self.dead.hashes.is_empty() {
             let table = shard.point(self.groups, self.aggregates.record_width());
             let mut found = Vec::new();
@@ -294,10 +300,6 @@ impl GroupAggregate {
             }
             self.dead = Keys::default();
         }
-        self.aggregates.release(shard);
-        self.touched.clear();
-        self.emitted = 0;
-        (self.started, self.are_totals_out) = (true, true);
     }
 
     fn named(&self, mut problem: Diagnostic, cx: &OpCx<'_>) -> Diagnostic {
@@ -376,42 +378,37 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn prepare(&mut self, _port: Port, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
-        if self.global || batch.num_rows() == 0 {
-            return Ok(true);
-        }
-        let one = self.codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
-        let width = self.aggregates.record_width();
-        if !cx.fetch(self.groups, width, &self.keys.as_batch()) {
-            return Ok(false);
-        }
-        if self.merges {
-            // Distinct values are counted where they arrived.
-            return Ok(true);
-        }
-        let mut found = Vec::with_capacity(batch.num_rows());
-        cx.shard.point(self.groups, width).find(&self.keys.as_batch(), &mut found);
-        if one {
-            found.resize(batch.num_rows(), found[0]);
-        }
-        self.aggregates.prepare(cx, self.groups, &found, &batch.rows)
+    fn on_delta(&mut self, port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        cx.may_wait = false;
+        while self.on_part(port, &mut batch, cx, out)? != Progress::Done {}
+        Ok(())
     }
 
-    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
-        if batch.num_rows() == 0 {
-            return Ok(());
+    fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
+        if rest.num_rows() == 0 {
+            return Ok(Progress::Done);
         }
+        let count = rest.num_rows().min(step_rows_of(cx.shard, &rest.rows, self.aggregates.loaded_bytes()));
+        let front = (count < rest.num_rows()).then(|| rest.rows.slice(0, count));
+        let rows = front.as_ref().unwrap_or(&rest.rows);
         if self.global {
-            self.touch_global(cx.shard, batch.num_rows());
+            self.set_global_key();
         } else {
-            self.codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
-            self.touch(cx.shard, batch.num_rows());
+            self.codec.encode_once_if_equal(rows, &mut self.keys)?;
         }
+        let access = if self.merges { Access::Merge } else { Access::Add(rows) };
+        if !self.aggregates.load(cx, self.groups, &self.keys.as_batch(), access)? {
+            return Ok(Progress::Waiting);
+        }
+        let batch = if front.is_some() { rest.take_front(count) } else { rest.take() };
+        self.touch(cx.shard, count);
         if self.merges {
             let partial = &batch.rows.columns()[self.schema.fields().len() - self.aggregates.calls()..];
-            return self.aggregates.apply_partial(cx.shard, self.groups, partial);
+            self.aggregates.apply_partial(cx.shard, self.groups, partial)?;
+        } else {
+            self.aggregates.apply(cx.shard, self.groups, &batch)?;
         }
-        self.aggregates.apply(cx.shard, self.groups, &batch)
+        Ok(if front.is_some() { Progress::More } else { Progress::Done })
     }
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
@@ -420,7 +417,8 @@ impl Operator for GroupAggregate {
             self.touch_totals(cx.shard);
         }
         if self.global && (releases || !self.started) && self.touched.len() == 0 && cx.core == CoreId(0) {
-            self.touch_global(cx.shard, 1);
+            self.set_global_key();
+            self.touch(cx.shard, 1);
         }
         if self.emitted < self.touched.len() && !self.emit_slice(mark.last, cx, out)? {
             return Ok(Progress::Waiting);
@@ -428,8 +426,14 @@ impl Operator for GroupAggregate {
         if self.emitted < self.touched.len() {
             return Ok(Progress::More);
         }
-        self.finish_epoch(cx.shard);
-        Ok(Progress::Done)
+        self.remove_dead(cx.shard);
+        let progress = self.aggregates.release_step(cx);
+        if progress == Progress::Done {
+            self.touched.clear();
+            self.emitted = 0;
+            (self.started, self.are_totals_out) = (true, true);
+        }
+        Ok(progress)
     }
 
     fn key_table(&self) -> Option<TableId> {

@@ -13,6 +13,7 @@ mod compile;
 mod cursor;
 pub mod evaluate;
 pub mod group;
+mod load;
 pub mod local_distinct;
 pub(crate) mod migrate;
 mod numbers;
@@ -31,6 +32,7 @@ pub use arithmetic::{comoments, exact, percentile};
 pub use call::{AggregateCall, AggregateFunction};
 pub use evaluate::{Evaluated, Failure};
 pub use group::{GroupAggregate, GroupPlan};
+pub(crate) use load::Access;
 pub use phases::{DistinctCount, FirstPhase, LocalAggregate};
 
 #[cfg(test)]

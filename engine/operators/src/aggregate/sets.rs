@@ -6,7 +6,7 @@
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::SortOptions;
 use foldhash::{HashSet, HashSetExt};
-use tiderace_storage::{Entry, PointTable, Shard, TableId};
+use tiderace_storage::{Entry, Shard, TableId};
 
 use super::arithmetic::numeric::array;
 use super::numbers::{in_vnode_of, record_hash};
@@ -17,6 +17,7 @@ use crate::batch::Weights;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::ordinal::{View, numbers, ordinal_of};
 use crate::key::{Keys, RowCodec};
+use crate::state::loading::scan_keys;
 
 /// Maximum number of filters over one column that share a table: the bits of a word.
 pub(crate) const LANES_MAX: usize = 64;
@@ -24,6 +25,8 @@ pub(crate) const LANES_MAX: usize = 64;
 const SWEEP_ENTRIES: usize = 8192;
 /// How many entries a sweep visits for each row that is looked up. More than one, so that it overtakes the table's growth.
 const SWEEP_VISITS_PER_ROW: usize = 4;
+/// A sweep that is this many visits behind blocks on the device, or dead entries would pile up.
+const SWEEP_CREDIT_MAX: usize = 64 * SWEEP_ENTRIES;
 
 /// The distinct values of one column in each group, with a weight for each FILTER that calls have over it.
 ///
@@ -169,8 +172,8 @@ impl DistinctSet {
     /// Adds the rows; `groups` says which of the batch's `count` groups a row belongs to.
     pub(crate) fn apply(&mut self, shard: &mut Shard, groups: &[u32], count: usize, weights: &Weights) {
         let rows = groups.len();
+        self.sweep.keep_pace(shard, self.table(), self.selected.len());
         let table = shard.point(self.table, self.value_width());
-        self.sweep.keep_pace(table, self.selected.len());
         self.entries.clear();
         if !self.selected.is_empty() {
             table.entries(&self.keys.as_batch(), &mut self.entries);
@@ -250,16 +253,15 @@ impl DistinctSet {
 
     /// Removes the entries of all groups but these.
     pub(crate) fn forget_others(&self, shard: &mut Shard, ids: &HashSet<u64>) {
-        let (table, mut cursor) = (shard.point(self.table, self.value_width()), Some(0));
+        let mut cursor = Some(0);
         while let Some(at) = cursor {
-            cursor = remove_some(table, at, |id| !ids.contains(&id));
+            (cursor, _) = remove_some(shard, self.table(), at, false, |id| !ids.contains(&id));
         }
     }
 
     /// Removes entries of dead groups, a limited number per call, once there are more of them than live ones.
     pub(crate) fn sweep(&mut self, shard: &mut Shard) {
-        let table = shard.point(self.table, self.value_width());
-        self.sweep.step(table);
+        self.sweep.step(shard, self.table());
     }
 }
 
@@ -283,46 +285,54 @@ struct Sweep {
 
 impl Sweep {
     /// Sweeps in proportion to the `rows` about to be added. Steps at the ends of epochs alone fall behind fast input.
-    fn keep_pace(&mut self, table: &mut PointTable, rows: usize) {
+    fn keep_pace(&mut self, shard: &mut Shard, table: (TableId, usize), rows: usize) {
         self.credit += rows * SWEEP_VISITS_PER_ROW;
         while self.credit >= SWEEP_ENTRIES {
-            self.credit -= SWEEP_ENTRIES;
-            self.step(table);
+            let visited = self.step(shard, table);
+            self.credit -= visited;
+            if visited < SWEEP_ENTRIES {
+                break;
+            }
         }
     }
 
-    fn step(&mut self, table: &mut PointTable) {
+    /// Returns the credit that it has used, which is less than [`SWEEP_ENTRIES`] if it waits for the device.
+    fn step(&mut self, shard: &mut Shard, table: (TableId, usize)) -> usize {
         if self.dying.is_empty() {
-            if self.dead.is_empty() || self.dead_entries * 2 < table.len() {
-                return;
+            if self.dead.is_empty() || self.dead_entries * 2 < shard.point(table.0, table.1).len() {
+                return SWEEP_ENTRIES;
             }
             self.dying = std::mem::take(&mut self.dead);
             self.dead_entries = 0;
             self.cursor = 0;
         }
-        let next = remove_some(table, self.cursor, |id| self.dying.contains(&id));
+        let may_wait = self.credit < SWEEP_CREDIT_MAX;
+        let (next, visited) = remove_some(shard, table, self.cursor, may_wait, |id| self.dying.contains(&id));
         match next {
             Some(cursor) => self.cursor = cursor,
             None => self.dying = HashSet::new(),
         }
+        next.map_or(SWEEP_ENTRIES, |_| visited)
     }
 }
 
-/// Removes entries of some groups, resuming after `cursor`. Returns the next cursor, or `None` at the end.
-fn remove_some(table: &mut PointTable, cursor: u64, is_dead: impl Fn(u64) -> bool) -> Option<u64> {
-    let mut records = Vec::with_capacity(SWEEP_ENTRIES);
-    let next = table.scan(cursor, SWEEP_ENTRIES, &mut records);
+/// Removes entries of some groups, resuming after `cursor`. Returns the next cursor, or `None` at the end, and how many it visited.
+fn remove_some(
+    shard: &mut Shard,
+    table: (TableId, usize),
+    cursor: u64,
+    may_wait: bool,
+    is_dead: impl Fn(u64) -> bool,
+) -> (Option<u64>, usize) {
     let mut keys = Keys::default();
-    for record in records {
-        let key = table.key(record);
-        if is_dead(u64::from_be_bytes(array(key, 0))) {
-            keys.push(key, table.hash(record));
+    let next = scan_keys(shard, table, cursor, SWEEP_ENTRIES, may_wait, &mut keys);
+    let table = shard.point(table.0, table.1);
+    for (i, hash) in keys.hashes.iter().enumerate() {
+        if is_dead(u64::from_be_bytes(array(keys.key(i), 0))) {
+            table.remove(*hash, keys.key(i));
         }
     }
-    for (i, hash) in keys.hashes.iter().enumerate() {
-        table.remove(*hash, keys.key(i));
-    }
-    next
+    (next, keys.hashes.len())
 }
 
 /// The rows of each group in sorted order, each with its weight.
@@ -451,7 +461,7 @@ impl SketchSet {
     }
 }
 
-fn id_keys(ids: &[u64]) -> Keys {
+pub(super) fn id_keys(ids: &[u64]) -> Keys {
     let mut keys = Keys::default();
     for id in ids {
         let key = id.to_be_bytes();

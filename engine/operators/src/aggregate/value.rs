@@ -13,6 +13,9 @@ use super::arithmetic::numeric::array;
 use super::numbers::{counter, in_group, record_hash};
 use super::state::HANDLE_BYTES;
 use crate::ids::CoreId;
+use crate::key::Keys;
+use crate::state::loading::Loader;
+use crate::{OpCx, Progress};
 
 /// A handle; zeros mean "no value".
 pub(crate) type Handle = [u8; HANDLE_BYTES];
@@ -31,7 +34,7 @@ pub(crate) struct Values {
     /// The hash of the group whose values are stored next.
     pub(super) group_hash: Option<u64>,
     epoch_begin: u64,
-    retired: Vec<u64>,
+    retired: Vec<Handle>,
 }
 
 impl Values {
@@ -91,7 +94,7 @@ impl Values {
         if (counter(self.epoch_begin)..counter(self.next)).contains(&counter(value)) {
             table.remove(hash(&number), &number);
         } else {
-            self.retired.push(value);
+            self.retired.push(array(handle, 0));
         }
     }
 
@@ -103,12 +106,39 @@ impl Values {
         }
     }
 
+    /// Requests the values of these handles.
+    pub(super) fn load<'h>(&self, loader: &mut Loader<'_, '_>, handles: impl Iterator<Item = &'h [u8]>) {
+        if !loader.cx.shard.has_evicted(self.table) {
+            return;
+        }
+        let all = handles.map(|handle| (u32::from_le_bytes(array(handle, 0)) as usize, array::<8>(handle, 8)));
+        let mut long: Vec<_> = all.filter(|(length, _)| *length > INLINE_MAX).collect();
+        long.sort_unstable();
+        long.dedup();
+        let mut keys = Keys::default();
+        for (_, number) in long.iter().take_while(|(length, _)| loader.admits(*length)) {
+            keys.push(number, hash(number));
+        }
+        loader.records((self.table, 0), &keys);
+    }
+
+    /// Frees up to `max` retired values, once they are loaded.
+    pub(super) fn release_step(&mut self, cx: &mut OpCx<'_>, max: usize) -> Progress {
+        let kept = self.retired.len().saturating_sub(max);
+        if let Some(mut loader) = Loader::new(cx) {
+            self.load(&mut loader, self.retired[kept..].iter().map(|handle| &handle[..]));
+            if !loader.is_ready() {
+                return Progress::Waiting;
+            }
+        }
+        let table = cx.shard.point(self.table, 0);
+        self.retired.drain(kept..).for_each(|handle| Self::forget(table, &handle));
+        if kept == 0 { Progress::Done } else { Progress::More }
+    }
+
     /// Frees retired values at the end of an epoch.
     pub(crate) fn release(&mut self, table: &mut PointTable) {
-        for number in self.retired.drain(..) {
-            let number = number.to_le_bytes();
-            table.remove(hash(&number), &number);
-        }
+        self.retired.drain(..).for_each(|handle| Self::forget(table, &handle));
         self.epoch_begin = self.next;
     }
 }

@@ -6,7 +6,7 @@ mod snapshot;
 use arrow::array::{Array, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take_record_batch;
-use tiderace_storage::{Entry, RecordRef, TableId};
+use tiderace_storage::{Entry, RecordRef, Shard, TableId};
 
 use super::delta::{Delta, Origin};
 use super::output::{Parts, UnpairedRows};
@@ -23,12 +23,12 @@ use crate::state::row_table::{Head, LAYOUT_VERSION};
 use crate::state::{Tables, stateful};
 use crate::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 
-/// With a device, each row of a delta may bring pages of this size into memory.
-const PAGES_OF_A_ROW_BYTES: usize = 128 << 10;
+/// With a device, each row of a delta needs this much of the budget: eviction spares an eighth, and a row may load two chunks.
+const ROW_BUDGET_BYTES: usize = 32 << 10;
 
 /// How many rows or keys are taken at once.
 pub(super) fn step_rows(cx: &OpCx<'_>) -> usize {
-    if cx.shard.has_device() { (cx.shard.budget_bytes() / PAGES_OF_A_ROW_BYTES).clamp(16, SLICE_ROWS) } else { SLICE_ROWS }
+    if cx.shard.has_device() { (cx.shard.budget_bytes() / ROW_BUDGET_BYTES).clamp(16, SLICE_ROWS) } else { SLICE_ROWS }
 }
 
 /// The next processing stage of the delta.
@@ -67,11 +67,19 @@ impl EquiJoin {
     pub fn new(plan: &JoinPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
         let heads = tables.point("keys", LAYOUT_VERSION, HEADS_BYTES);
+        let mut sides = [Side::new(plan, 0, &mut tables)?, Side::new(plan, 1, &mut tables)?];
+        let windows = plan.window.clone().map(|window| Windows::new(window, heads, &mut tables));
+        // Such a side keeps its rows for ever, as a dictionary keeps its texts.
+        for (side, role) in
+            sides.iter_mut().zip(["left texts", "right texts"]).filter(|(side, _)| side.appends() && windows.is_none())
+        {
+            side.texts.declare(&mut tables, role);
+        }
         Ok(Self {
             plan: plan.clone(),
             heads,
-            sides: [Side::new(plan, 0, &mut tables)?, Side::new(plan, 1, &mut tables)?],
-            windows: plan.window.clone().map(|window| Windows::new(window, heads, &mut tables)),
+            sides,
+            windows,
             tables,
             stage: Stage::Idle,
             delta: Delta::default(),
@@ -115,7 +123,7 @@ impl EquiJoin {
         }
         let (keys, values) = batch.rows.columns().split_at(self.plan.null_safe.len());
         (self.delta.side, self.delta.key_columns, self.delta.value_columns) = (side, keys.to_vec(), values.to_vec());
-        self.sides[side].encode(&batch.rows, cx.time_us, &mut self.delta)?;
+        self.sides[side].encode(&batch.rows, cx, &mut self.delta)?;
         if let Some(nulls) = nulls {
             self.delta.isolate_null_keys(&nulls);
         }
@@ -304,6 +312,10 @@ impl Operator for EquiJoin {
             self.start_after(after_us.cast_signed());
         }
         Ok(())
+    }
+
+    fn open(&mut self, shard: &mut Shard) -> Result<()> {
+        self.sides.iter_mut().try_for_each(|side| side.texts.open(shard))
     }
 
     fn waits_for_time(&self) -> bool {

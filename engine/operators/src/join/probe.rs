@@ -10,6 +10,7 @@ use arrow::datatypes::UInt32Type;
 use tiderace_storage::RecordRef;
 
 use super::delta::{Delta, Group};
+use super::equi::step_rows;
 use super::output::{Parts, UnpairedRows, batch};
 use super::plan::{Alone, JoinKind, JoinPlan, Residual};
 use super::product;
@@ -24,8 +25,6 @@ use crate::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// How many chunks are looked up at once.
 const LOADED_CHUNKS_MAX: usize = 1024;
-/// The same limit when each lookup may load a page from the device.
-const FETCHED_CHUNKS_MAX: usize = 32;
 
 /// A loaded row of the other side.
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +103,7 @@ impl Probe {
     /// Loads the next partners; `false` while they are being read from the device.
     fn load(&mut self, plan: &JoinPlan, delta: &Delta, other: &mut Side, cx: &mut OpCx<'_>) -> Result<bool> {
         let side = 1 - delta.side;
-        let most = if cx.shard.has_device() { FETCHED_CHUNKS_MAX } else { LOADED_CHUNKS_MAX };
+        let most = (step_rows(cx) / 4).min(LOADED_CHUNKS_MAX);
         self.names.clear();
         self.cursors.clear();
         let mut next = self.next;
@@ -152,7 +151,7 @@ impl Probe {
             }
         }
         if !rows.is_empty() {
-            self.columns = other.format.decode_columns(rows)?;
+            self.columns = other.texts.decode_columns(rows)?;
         }
         (self.next, self.paired) = (next, (0, 0));
         Ok(true)

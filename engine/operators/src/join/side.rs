@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::key::{self, KeyCodec, Keys};
 use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowTable};
-use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+use crate::state::{Consistency, Dictionary, Due, RowFormat, Rows, Tables, Timers};
 use crate::{OpCx, SLICE_BYTES};
 
 /// A key's record holds the heads of both sides, so that one lookup serves probing and storing.
@@ -29,6 +29,7 @@ pub(super) fn read_heads(record: Option<&[u8]>) -> [Head; 2] {
 pub(super) struct Side {
     pub codec: KeyCodec,
     pub format: RowFormat,
+    pub texts: Dictionary,
     pub rows: RowTable,
     /// Length of the key (u64 LE) ‖ key ‖ row → weight (i64 LE). Empty between epochs.
     early_deletes: Timers,
@@ -53,9 +54,11 @@ impl Side {
         let (side, name) = (&plan.sides[at], ["left", "right"][at]);
         let columns: Vec<usize> = (0..plan.null_safe.len() + side.values).collect();
         let (keys, values) = columns.split_at(plan.null_safe.len());
+        let format = RowFormat::of_columns(&side.input, values)?;
         Ok(Self {
             codec: KeyCodec::new(&side.input, keys)?,
-            format: RowFormat::of_columns(&side.input, values)?,
+            texts: Dictionary::new(format.clone()),
+            format,
             rows: RowTable::new(tables, &format!("{name} rows"), plan.layout(at)),
             early_deletes: tables.timers(&format!("{name} early deletes"), LAYOUT_VERSION),
             expiry: tables.timers(&format!("{name} expiry"), LAYOUT_VERSION),
@@ -75,15 +78,15 @@ impl Side {
         self.rows.layout().placement == Placement::Appended
     }
 
-    pub(super) fn encode(&mut self, batch: &RecordBatch, time_us: i64, delta: &mut Delta) -> Result<()> {
+    pub(super) fn encode(&mut self, batch: &RecordBatch, cx: &mut OpCx<'_>, delta: &mut Delta) -> Result<()> {
         self.codec.encode(batch, &mut delta.row_keys)?;
         if !self.stamps_rows {
-            return self.format.encode(batch, &mut delta.rows);
+            return self.texts.encode(batch, cx.shard, &mut delta.rows);
         }
         self.format.encode(batch, &mut self.unstamped)?;
         delta.rows.clear();
         for row in self.unstamped.iter() {
-            delta.rows.push(concat(&mut self.name, &[row, &time_us.to_le_bytes()]));
+            delta.rows.push(concat(&mut self.name, &[row, &cx.time_us.to_le_bytes()]));
         }
         Ok(())
     }

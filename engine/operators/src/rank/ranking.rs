@@ -12,7 +12,7 @@ use tiderace_storage::key_order;
 
 use super::{damaged, take_count};
 use crate::error::{Code, Diagnostic, Result};
-use crate::state::push_varint;
+use crate::state::{Dictionary, push_varint};
 
 /// The greatest rank that a Top-N may ask for: the rows up to it are one record.
 pub const RANKS_MAX: u64 = 100_000;
@@ -122,6 +122,28 @@ impl Ranking {
         Ok(Some(&record[order..row]))
     }
 
+    /// Copies a record to `out`. `translate` sets `row` to the new bytes of each row.
+    pub(super) fn rewrite(
+        record: &[u8],
+        mut translate: impl FnMut(&[u8], &mut Vec<u8>) -> Result<()>,
+        row: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Result<()> {
+        out.extend(record.first());
+        let mut at = 1;
+        while at < record.len() {
+            let Entry { at: [order, start, end], count, .. } = entry_at(record, at)?;
+            translate(&record[start..end], row)?;
+            for number in [(start - order) as u64, row.len() as u64, count] {
+                push_varint(out, number);
+            }
+            out.extend_from_slice(&record[order..start]);
+            out.extend_from_slice(row);
+            at = end;
+        }
+        Ok(())
+    }
+
     /// Reads a record, which is empty for a new partition.
     pub(super) fn load(&mut self, record: &[u8]) -> Result<()> {
         self.bytes.clear();
@@ -164,9 +186,9 @@ impl Ranking {
 
     /// How an entry sorts against a row that arrived after it.
     #[inline]
-    pub(super) fn compare(&self, entry: &Entry, order: &[u8], row: &[u8], ties: Ties) -> Ordering {
+    pub(super) fn compare(&self, entry: &Entry, order: &[u8], row: &[u8], ties: Ties, texts: &Dictionary) -> Ordering {
         key_order::compare(self.order(entry), order).then_with(|| match ties {
-            Ties::ByRow => self.row(entry).cmp(row),
+            Ties::ByRow => texts.compare(self.row(entry), row),
             Ties::Newest => Ordering::Greater,
             Ties::Oldest => Ordering::Less,
         })

@@ -4,9 +4,8 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
-use crate::RowAccounts;
 use crate::aggregate::migrate::Mapping;
-use crate::aggregate::{AggregateCall, Aggregates, Evaluated};
+use crate::aggregate::{Access, AggregateCall, Aggregates, Evaluated};
 use crate::batch::DeltaBatch;
 use crate::chain::refused;
 use crate::error::{Code, Result};
@@ -14,6 +13,7 @@ use crate::ids::CoreId;
 use crate::key::Keys;
 use crate::state::{Redistribution, TableKind, Tables, hash_of_part};
 use crate::types::data_type_name;
+use crate::{OpCx, RowAccounts};
 
 /// Adds the key of part `number` of a partition, which is stored in the partition's vnode.
 pub(crate) fn push_part(keys: &mut Keys, hash: u64, key: &[u8], number: i64) {
@@ -68,6 +68,11 @@ impl Slots {
 
     pub(crate) fn table<'s>(&self, shard: &'s mut Shard) -> &'s mut PointTable {
         shard.point(self.table, self.aggregates.record_width())
+    }
+
+    /// See [`Aggregates::load`].
+    pub(crate) fn load(&mut self, cx: &mut OpCx<'_>, keys: &Keys, access: Access<'_>) -> Result<bool> {
+        self.aggregates.load(cx, self.table, &keys.as_batch(), access)
     }
 
     /// Finds or creates slots. The references stay valid until the operator's call ends or a slot is removed.

@@ -20,8 +20,12 @@ use crate::error::Result;
 use crate::expiry::Forget;
 use crate::ids::NodeId;
 use crate::state::late_start::LateStart;
-use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers, stateful};
+use crate::state::loading::{BLOCK_BYTES, Loader, step_rows, step_rows_of};
+use crate::state::{Consistency, Dictionary, Due, RowFormat, Rows, Tables, Timers, stateful};
 use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
+
+/// The assumed memory of a row that is loaded from the device.
+const ROW_BYTES: usize = 1024;
 
 /// A Top-N as the planner sees it.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,13 +62,17 @@ impl Ranks {
 pub struct TopN {
     plan: TopNPlan,
     schema: SchemaRef,
-    format: RowFormat,
+    texts: Dictionary,
     tables: Tables,
     best: TableId,
     reserve: TableId,
     closing: Timers,
+    /// Partitions whose windows close, while their records are loaded.
+    due: Due,
     late_start: LateStart,
     gathered: Gathered,
+    /// Gathered rows that the last step had no room for.
+    rest: Option<DeltaBatch>,
     pending_retractions: PendingRetractions,
     work: Work,
     // One batch's scratch.
@@ -129,16 +137,24 @@ impl TopN {
     /// The operator of one core. Refuses keys and orders of types that can't be compared.
     pub fn new(plan: &TopNPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
+        let (best, reserve, closing) =
+            (tables.point("best rows", 1, 0), tables.ordered("reserve", 1), tables.timers("closing", 1));
+        let mut texts = Dictionary::new(RowFormat::new(&plan.by.input)?);
+        if plan.append_only && plan.window.is_none() {
+            texts.declare(&mut tables, "texts");
+        }
         Ok(Self {
             plan: plan.clone(),
             schema: plan.ranks.output_schema(&plan.by.input),
-            format: RowFormat::new(&plan.by.input)?,
-            best: tables.point("best rows", 1, 0),
-            reserve: tables.ordered("reserve", 1),
-            closing: tables.timers("closing", 1),
+            texts,
+            best,
+            reserve,
+            closing,
+            due: Due::default(),
             late_start: LateStart { window_start: plan.window.map_or((0, 0), |end| (end.column, -end.delay_us)), after_us: None },
             tables,
             gathered: Gathered::default(),
+            rest: None,
             pending_retractions: PendingRetractions::default(),
             work: Work::None,
             partitions: Partitions::new(&plan.by)?,
@@ -177,18 +193,25 @@ impl TopN {
         loop {
             match std::mem::take(&mut self.work) {
                 Work::None => {
-                    let Some(batch) = self.gathered.take(rows)? else { return Ok(Progress::Done) };
+                    let next = if self.rest.is_some() { self.rest.take() } else { self.gathered.take(rows)? };
+                    let Some(mut batch) = next else { return Ok(Progress::Done) };
+                    let count =
+                        step_rows_of(cx.shard, &batch.rows, if self.plan.window.is_some() { BLOCK_BYTES } else { ROW_BYTES });
+                    if count < batch.num_rows() {
+                        let front = batch.take_front(count);
+                        self.rest = Some(std::mem::replace(&mut batch, front));
+                    }
                     self.partitions.group(&batch.rows)?;
                     self.work = Work::Grouped(batch);
                 }
                 Work::Grouped(batch) => {
-                    if !cx.fetch(self.best, 0, &self.partitions.keys.as_batch()) {
+                    if !self.load(&batch, cx)? {
                         self.work = Work::Grouped(batch);
                         return Ok(Progress::Waiting);
                     }
                     self.choose(cx.shard)?;
                     let chosen = take_delta(&batch, &self.candidates)?;
-                    self.format.encode(&chosen.rows, &mut self.encoded)?;
+                    self.texts.encode(&chosen.rows, cx.shard, &mut self.encoded)?;
                     self.work = Work::Chosen(chosen, 0);
                 }
                 Work::Chosen(chosen, mut next) => {
@@ -201,9 +224,24 @@ impl TopN {
                         self.work = Work::Chosen(chosen, next);
                         return Ok(Progress::More);
                     }
+                    if self.rest.is_some() {
+                        return Ok(Progress::More);
+                    }
                 }
             }
         }
+    }
+
+    /// Loads the records and timers of the grouped batch; returns `false` while they are on their way.
+    fn load(&mut self, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
+        let has_records = cx.fetch(self.best, 0, &self.partitions.keys.as_batch());
+        let (Some(window), Some(mut loader)) = (&self.plan.window, Loader::new(cx)) else { return Ok(has_records) };
+        let times = window.times(&batch.rows)?;
+        for partition in 0..self.partitions.count() {
+            let (hash, key) = self.partitions.key(partition);
+            self.closing.load(&mut loader, times[self.partitions.rows(partition)[0] as usize], hash, key);
+        }
+        Ok(has_records && loader.is_ready())
     }
 
     /// Finds the candidates. Over append-only input most rows are eliminated by their sort key alone, and are never encoded.
@@ -277,13 +315,13 @@ impl TopN {
 
     /// Merges the candidates in `sorted` with the ranking. Those that sort after it change the reserve, if there is one.
     fn merge(&mut self, weights: &Weights, shard: &mut Shard) -> Result<()> {
-        let Self { ranking, stored, partitions, candidates, encoded, .. } = self;
+        let Self { ranking, stored, partitions, candidates, encoded, texts, .. } = self;
         let ties = self.plan.ties;
         let arrival = |at: u32| candidates[at as usize];
         let (order_of, row_of) = (|at: u32| partitions.order(arrival(at)), |at: u32| encoded.row(at as usize));
         let compare = |a: &u32, b: &u32| {
             key_order::compare(order_of(*a), order_of(*b)).then_with(|| match ties {
-                Ties::ByRow => row_of(*a).cmp(row_of(*b)),
+                Ties::ByRow => texts.compare(row_of(*a), row_of(*b)),
                 Ties::Newest => arrival(*b).cmp(&arrival(*a)),
                 Ties::Oldest => arrival(*a).cmp(&arrival(*b)),
             })
@@ -298,10 +336,10 @@ impl TopN {
             if weight == 0 {
                 continue;
             }
-            while let Some(better) = stored.next_if(|entry| ranking.compare(entry, order, row, ties).is_lt()) {
+            while let Some(better) = stored.next_if(|entry| ranking.compare(entry, order, row, ties, texts).is_lt()) {
                 ranking.entries.push(better);
             }
-            if let Some(mut known) = stored.next_if(|entry| ranking.compare(entry, order, row, ties).is_eq()) {
+            if let Some(mut known) = stored.next_if(|entry| ranking.compare(entry, order, row, ties, texts).is_eq()) {
                 known.count = self.pending_retractions.change(row, known.count, weight);
                 ranking.entries.push(known);
             } else if ranking.has_reserve && stored.peek().is_none() {
@@ -353,7 +391,7 @@ impl TopN {
             let mut columns = match chosen {
                 _ if weights.is_empty() => continue,
                 Some(chosen) if side == 0 => take_rows(&chosen.rows, &changes.arrived)?.columns().to_vec(),
-                _ => self.format.decode_columns(changes.stored.iter())?,
+                _ => self.texts.decode_columns(changes.stored.iter())?,
             };
             columns.extend(self.plan.ranks.are_shown.then(|| Arc::new(Int64Array::from(ranks)) as ArrayRef));
             out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, weights.len())?, Weights::from_vec(weights)));
@@ -364,10 +402,19 @@ impl TopN {
     }
 
     /// Emits and drops the next partitions whose window is complete.
-    fn close(&mut self, complete: i64, shard: &mut Shard, out: &mut Output) -> Result<Progress> {
-        let mut due = Due::default();
-        let more = self.closing.take_due(shard, complete, SLICE_ROWS.div_ceil(self.plan.ranks.to as usize), &mut due);
-        let table = shard.point(self.best, 0);
+    fn close(&mut self, complete: i64, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let mut more = true;
+        if self.due.is_empty() {
+            let max = step_rows(cx.shard, ROW_BYTES).min(SLICE_ROWS).div_ceil(self.plan.ranks.to as usize);
+            if !self.closing.load_due(cx, complete, max) {
+                return Ok(Progress::Waiting);
+            }
+            more = self.closing.take_due(cx.shard, complete, max, &mut self.due);
+        }
+        if !self.due.is_empty() && !cx.fetch(self.best, 0, &self.due.keys.as_batch()) {
+            return Ok(Progress::Waiting);
+        }
+        let (table, due) = (cx.shard.point(self.best, 0), std::mem::take(&mut self.due));
         for (at, hash) in due.keys.hashes.iter().enumerate() {
             self.ranking.load(table.get(*hash, due.keys.key(at)).unwrap_or_default())?;
             table.remove(*hash, due.keys.key(at));
@@ -385,6 +432,10 @@ impl Operator for TopN {
 
     fn forgetting(&mut self) -> Option<&mut dyn Forget> {
         Some(self)
+    }
+
+    fn open(&mut self, shard: &mut Shard) -> Result<()> {
+        self.texts.open(shard)
     }
 
     fn waits_for_time(&self) -> bool {
@@ -414,7 +465,7 @@ impl Operator for TopN {
         }
         self.pending_retractions.settle(self.plan.consistency, cx.rows)?;
         match self.plan.window {
-            Some(window) => self.close(window.complete_at(mark), cx.shard, out),
+            Some(window) => self.close(window.complete_at(mark), cx, out),
             None => Ok(Progress::Done),
         }
     }

@@ -13,14 +13,14 @@ use crate::error::Result;
 use crate::key::Keys;
 use crate::rank::slots::{overflow, push_part};
 use crate::rank::{batch_of, take_i64, take_rows};
-use crate::state::{Due, Rows, time_bytes, time_of};
+use crate::state::{Due, Rows, time_bytes};
 use crate::window::WINDOW_TIME_BEFORE_END_US;
 use crate::{OpCx, Output, PORT_MAIN, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// The sessions of some keys whose timers have fired. It is empty when a mark is done.
 #[derive(Default)]
 pub(super) struct Firing {
-    due: Due,
+    pub(super) due: Due,
     /// The lists of the due keys haven't been read yet.
     is_loading: bool,
     sessions: Vec<Fired>,
@@ -54,12 +54,16 @@ impl SessionWindows {
     pub(super) fn fire(&mut self, complete: i64, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if self.firing.sessions.is_empty() {
             if !self.firing.is_loading {
-                self.timers.take_due(cx.shard, complete, SLICE_ROWS / 2, &mut self.firing.due);
+                let max = self.step_rows(cx.shard).min(SLICE_ROWS / 2);
+                if !self.timers.load_due(cx, complete, max) {
+                    return Ok(Progress::Waiting);
+                }
+                self.timers.take_due(cx.shard, complete, max, &mut self.firing.due);
             }
             if self.firing.due.is_empty() {
                 return Ok(Progress::Done);
             }
-            self.firing.is_loading = !cx.fetch(self.lists, 0, &self.firing.due.keys.as_batch());
+            self.firing.is_loading = !self.load_due(complete, cx)?;
             if self.firing.is_loading {
                 return Ok(Progress::Waiting);
             }
@@ -71,17 +75,20 @@ impl SessionWindows {
         self.emit_results(cx, out)?;
         self.firing.sessions.clear();
         self.firing.read = 0;
-        Ok(if self.timers.earliest(cx.shard).is_some_and(|time| time <= complete) { Progress::More } else { Progress::Done })
+        let may_have_more =
+            cx.shard.has_evicted(self.timers.table()) || self.timers.earliest(cx.shard).is_some_and(|time| time <= complete);
+        Ok(if may_have_more { Progress::More } else { Progress::Done })
     }
 
     /// Takes a slice of due sessions from the lists of the due keys. The timers of those that are left are due again.
     fn take_sessions(&mut self, complete: i64, shard: &mut Shard) -> Result<()> {
+        let sessions_max = self.step_rows(shard).min(SLICE_ROWS);
         let keys = std::mem::take(&mut self.firing.due.keys);
         for (key, hash) in keys.hashes.iter().enumerate() {
             self.list.load(shard.point(self.lists, 0).get(*hash, keys.key(key)))?;
             self.list.timer_us = None;
             self.list.sessions.retain_mut(|session| {
-                if self.plan.due_us(session) > complete || self.firing.sessions.len() >= SLICE_ROWS {
+                if self.plan.due_us(session) > complete || self.firing.sessions.len() >= sessions_max {
                     return true;
                 }
                 let expires = session.end_us.saturating_add(self.plan.lateness_us) <= complete;
@@ -102,18 +109,20 @@ impl SessionWindows {
         let shard = &mut *cx.shard;
         let (table, firing) = (shard.ordered(self.rows), &mut self.firing);
         let (mut owners, mut weights, mut expired) = (Vec::new(), Vec::new(), Rows::default());
-        let (mut rows, mut bytes) = (0, 0);
+        let (mut rows, mut bytes, mut first) = (0, 0, Vec::new());
         self.encoded.clear();
         'sessions: while let Some(fired) = firing.sessions.get(firing.read) {
             self.counted.seek_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
             let resume = firing.resume.take();
-            let first = self.counted.key(&time_bytes(fired.session.start_us), &[]);
-            let entries = table.range(Bound::Included(resume.as_deref().unwrap_or(first)), Bound::Unbounded);
+            self.counted.key(&time_bytes(fired.session.start_us), &[]).clone_into(&mut first);
+            // Bounded, so that the block after the session isn't read.
+            let end = match fired.session.end_us.checked_add(1) {
+                Some(after_us) => Bound::Excluded(self.counted.key(&time_bytes(after_us), &[])),
+                None => Bound::Unbounded,
+            };
+            let entries = table.range(Bound::Included(resume.as_deref().unwrap_or(&first)), end);
             for entry in entries.take_while(|(key, _)| key.starts_with(self.counted.prefix())) {
                 let kept = self.counted.read(entry)?;
-                if time_of(kept.order) > fired.session.end_us {
-                    break;
-                }
                 if rows >= SLICE_ROWS || bytes >= SLICE_BYTES {
                     firing.resume = Some(entry.0.to_vec());
                     break 'sessions;

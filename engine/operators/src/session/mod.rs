@@ -6,6 +6,7 @@
 
 mod fire;
 mod list;
+mod load;
 mod migrate;
 
 use std::sync::Arc;
@@ -232,6 +233,44 @@ impl SessionWindows {
         Ok(())
     }
 
+    fn add(&mut self, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let clock = self.plan.clock;
+        let mut batch = clock.with_time(batch, cx)?;
+        self.partitions.group(&batch.rows)?;
+        let (times, is_partial) = (clock.times(&batch.rows)?, is_partial(&batch.rows));
+        let lasts = if is_partial { timestamps(&batch.rows, clock.column + 1)?.values() } else { times };
+        let joined = self.join(times, lasts, clock.complete_before(cx), cx.shard)?;
+        self.retract(&joined.outdated, cx.shard, out)?;
+        if self.keeps_rows {
+            self.keep_rows(&batch, &joined, cx.shard)?;
+        }
+        if joined.run_of_row.contains(&None) {
+            let (taken, late): (Vec<u32>, Vec<u32>) =
+                (0..batch.num_rows() as u32).partition(|row| joined.run_of_row[*row as usize].is_some());
+            clock.late(&batch, &late, cx, out)?;
+            batch = take_delta(&batch, &taken)?;
+        }
+        if let (Some(slots), false) = (&mut self.slots, self.keeps_rows) {
+            let runs = slots.records(cx.shard, &joined.runs);
+            let records: Vec<_> = joined.run_of_row.iter().flatten().map(|run| runs[*run as usize]).collect();
+            if is_partial {
+                slots.add_partial(cx.shard, &records, &batch.rows.columns()[clock.column + 2..])?;
+            } else {
+                slots.add(cx.shard, &records, &batch)?;
+            }
+            let mut scratch = Vec::new();
+            for (absorbed, run) in slots.records(cx.shard, &joined.absorbed).into_iter().zip(&joined.absorbed_by) {
+                slots.merge(cx.shard, absorbed, runs[*run], &mut scratch);
+            }
+            for (at, run) in joined.absorbed_by.iter().enumerate() {
+                let (absorbed, runs) = (&joined.absorbed, &joined.runs);
+                slots.merge_gaps(cx.shard, (absorbed.hashes[at], absorbed.key(at)), (runs.hashes[*run], runs.key(*run)));
+            }
+            slots.remove(cx.shard, &joined.absorbed);
+        }
+        Ok(())
+    }
+
     fn keep_rows(&mut self, batch: &DeltaBatch, joined: &Joined, shard: &mut Shard) -> Result<()> {
         self.input_format.encode(&batch.rows, &mut self.encoded)?;
         let (table, times) = (shard.ordered(self.rows), self.plan.clock.times(&batch.rows)?);
@@ -282,53 +321,26 @@ impl Operator for SessionWindows {
         input.held_back(self.plan.clock.delay_us)
     }
 
-    fn prepare(&mut self, _port: Port, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
-        self.partitions.encode(&batch.rows)?;
-        Ok(cx.fetch(self.lists, 0, &self.partitions.row_keys.as_batch()))
+    fn on_delta(&mut self, port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        cx.may_wait = false;
+        while self.on_part(port, &mut batch, cx, out)? != Progress::Done {}
+        Ok(())
     }
 
-    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let clock = self.plan.clock;
-        let mut batch = clock.with_time(batch, cx)?;
-        self.partitions.group(&batch.rows)?;
-        let (times, is_partial) = (clock.times(&batch.rows)?, is_partial(&batch.rows));
-        let lasts = if is_partial { timestamps(&batch.rows, clock.column + 1)?.values() } else { times };
-        let joined = self.join(times, lasts, clock.complete_before(cx), cx.shard)?;
-        self.retract(&joined.outdated, cx.shard, out)?;
-        if self.keeps_rows {
-            self.keep_rows(&batch, &joined, cx.shard)?;
+    fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let step_rows = self.step_rows(cx.shard);
+        let front = (step_rows < rest.num_rows()).then(|| rest.rows.slice(0, step_rows));
+        if !self.load_for_rows(front.as_ref().unwrap_or(&rest.rows), cx)? {
+            return Ok(Progress::Waiting);
         }
-        if joined.run_of_row.contains(&None) {
-            let (taken, late): (Vec<u32>, Vec<u32>) =
-                (0..batch.num_rows() as u32).partition(|row| joined.run_of_row[*row as usize].is_some());
-            clock.late(&batch, &late, cx, out)?;
-            batch = take_delta(&batch, &taken)?;
-        }
-        if let (Some(slots), false) = (&mut self.slots, self.keeps_rows) {
-            let runs = slots.records(cx.shard, &joined.runs);
-            let records: Vec<_> = joined.run_of_row.iter().flatten().map(|run| runs[*run as usize]).collect();
-            if is_partial {
-                slots.add_partial(cx.shard, &records, &batch.rows.columns()[clock.column + 2..])?;
-            } else {
-                slots.add(cx.shard, &records, &batch)?;
-            }
-            let mut scratch = Vec::new();
-            for (absorbed, run) in slots.records(cx.shard, &joined.absorbed).into_iter().zip(&joined.absorbed_by) {
-                slots.merge(cx.shard, absorbed, runs[*run], &mut scratch);
-            }
-            for (at, run) in joined.absorbed_by.iter().enumerate() {
-                let (absorbed, runs) = (&joined.absorbed, &joined.runs);
-                slots.merge_gaps(cx.shard, (absorbed.hashes[at], absorbed.key(at)), (runs.hashes[*run], runs.key(*run)));
-            }
-            slots.remove(cx.shard, &joined.absorbed);
-        }
-        Ok(())
+        self.add(if front.is_some() { rest.take_front(step_rows) } else { rest.take() }, cx, out)?;
+        Ok(if front.is_some() { Progress::More } else { Progress::Done })
     }
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let progress = self.fire(self.plan.clock.complete_at(mark), cx, out)?;
         if let (Some(slots), Progress::Done) = (&mut self.slots, progress) {
-            slots.aggregates.release(cx.shard);
+            return Ok(slots.aggregates.release_step(cx));
         }
         Ok(progress)
     }

@@ -74,6 +74,12 @@ impl<'a> Redistribution<'a> {
         tables.specs()?.iter().try_for_each(|table| self.deal(from, table))
     }
 
+    /// Like [`deal_all`](Self::deal_all), without dictionaries and the tables that these have `dealt`.
+    pub(crate) fn deal_others(&mut self, from: &mut Shard, tables: &Tables, dealt: &[TableId]) -> Result<()> {
+        let mut others = tables.specs()?.iter().filter(|table| !table.is_optional && !dealt.contains(&TableId(table.ids.start)));
+        others.try_for_each(|table| self.deal(from, table))
+    }
+
     /// Copies each record of a point table to the owner of its hash.
     pub(crate) fn deal_point(&mut self, from: &mut Shard, table: TableId) -> Result<()> {
         scan_point(from, table, |from, records| {

@@ -67,6 +67,8 @@ pub struct TableSpec {
     pub width: usize,
     /// Its IDs in the shard, in this run of the job.
     pub ids: Range<u64>,
+    /// Whether a checkpoint may lack it. It is listed only once it exists, so that versions that don't know it can read the rest.
+    pub is_optional: bool,
 }
 
 /// The tables of one operator, the same on every core. A checkpoint identifies them by their roles, so their IDs must not be
@@ -98,7 +100,7 @@ impl Tables {
     fn declare(&mut self, role: &str, layout: u16, kind: TableKind, width: usize, count: u64) -> TableId {
         let first = self.next;
         self.next += count;
-        self.specs.push(TableSpec { role: role.to_owned(), layout, kind, width, ids: first..self.next });
+        self.specs.push(TableSpec { role: role.to_owned(), layout, kind, width, ids: first..self.next, is_optional: false });
         TableId(first)
     }
 
@@ -122,6 +124,15 @@ impl Tables {
         self.declare(role, layout, TableKind::Local, 0, 1)
     }
 
+    /// Like [`local`](Self::local), for a table that is [optional](TableSpec::is_optional).
+    pub(crate) fn optional(&mut self, role: &str, layout: u16) -> TableId {
+        let table = self.local(role, layout);
+        if let Some(spec) = self.specs.last_mut() {
+            spec.is_optional = true;
+        }
+        table
+    }
+
     /// Declares a timer table.
     pub fn timers(&mut self, role: &str, layout: u16) -> Timers {
         Timers::new(self.declare(role, layout, TableKind::Timers, 0, 1))
@@ -142,7 +153,14 @@ impl Tables {
     /// Declares a point table for each window of `node`; returns their IDs.
     pub(crate) fn windows(&mut self, node: NodeId, layout: u16, width: usize) -> Range<u64> {
         let ids = TableIds::beyond(node)..TableIds::beyond(node) + (1 << 31);
-        self.specs.push(TableSpec { role: "groups".to_owned(), layout, kind: TableKind::Windows, width, ids: ids.clone() });
+        self.specs.push(TableSpec {
+            role: "groups".to_owned(),
+            layout,
+            kind: TableKind::Windows,
+            width,
+            ids: ids.clone(),
+            is_optional: false,
+        });
         ids
     }
 

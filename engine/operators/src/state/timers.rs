@@ -8,14 +8,17 @@ use std::ops::Bound;
 
 use tiderace_storage::{Shard, TableId};
 
+use super::loading::{BLOCK_BYTES, Loader};
 use super::redistribution::damaged;
 use super::{Rows, time_bytes, time_of};
-use crate::SLICE_BYTES;
 use crate::error::Result;
 use crate::key::Keys;
+use crate::{OpCx, SLICE_BYTES};
 
 const HASH_AT: usize = 8;
 const KEY_AT: usize = 16;
+/// The assumed size of a timer in a block that is half full.
+const TIMER_BYTES: usize = 256;
 
 /// The timers of one operator on one core, from [`Tables::timers`](super::Tables::timers). A time and a key identify a timer.
 #[derive(Clone, Debug)]
@@ -104,6 +107,21 @@ impl Timers {
     /// Removes a timer; returns whether it was set.
     pub fn cancel(&mut self, shard: &mut Shard, time: i64, key_hash: u64, key: &[u8]) -> bool {
         shard.ordered(self.table).remove(self.record(time, key_hash, key))
+    }
+
+    /// Requests the block in which a timer would be set or cancelled.
+    pub(crate) fn load(&mut self, loader: &mut Loader<'_, '_>, time: i64, key_hash: u64, key: &[u8]) {
+        loader.block(self.table, self.record(time, key_hash, key));
+    }
+
+    /// Loads what [`take_due`](Self::take_due) reads; returns `false` while it is on its way.
+    pub(crate) fn load_due(&self, cx: &mut OpCx<'_>, through: i64, max: usize) -> bool {
+        let Some(mut loader) = Loader::new(cx) else { return true };
+        let (end, last) = (time_bytes(through.saturating_add(1)), [u8::MAX; KEY_AT]);
+        // It looks at the first timer that isn't due.
+        loader.range(self.table, &end, &last, 2 * BLOCK_BYTES);
+        loader.range(self.table, &[], &end, 2 * BLOCK_BYTES + max * TIMER_BYTES);
+        loader.is_ready()
     }
 
     /// The time of the first timer.

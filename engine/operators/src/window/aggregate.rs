@@ -15,13 +15,15 @@ use super::fire::Firing;
 use super::panes::{PaneKind, Panes};
 use super::spec::{Refusal, Window, WindowCursor, WindowSpec};
 use crate::aggregate::migrate::tagged::{STARTS_AFTER, WHOLE_WINDOWS};
-use crate::aggregate::{AggregateCall, Aggregates};
+use crate::aggregate::{Access, AggregateCall, Aggregates};
 use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
 use crate::group_finder::GroupFinder;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
+use crate::state::loading::step_rows_of;
 use crate::state::{Tables, stateful};
+use crate::touched::some;
 use crate::{Combiner, EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
 
 /// Where a row's windows come from.
@@ -152,6 +154,8 @@ pub struct WindowAggregate {
     /// Windows that began at or before this time lack rows, as an edit added the operator later.
     pub(super) starts_after_us: Option<i64>,
     keys: Keys,
+    /// The batch that is being added.
+    routed: Option<Routed>,
     finder: GroupFinder,
     /// Whether senders may aggregate its input first.
     combines: bool,
@@ -195,6 +199,7 @@ impl WindowAggregate {
             firing: Firing::default(),
             starts_after_us: None,
             keys: Keys::default(),
+            routed: None,
             finder: GroupFinder::default(),
             combines: false,
             plan: plan.clone(),
@@ -299,6 +304,58 @@ impl WindowAggregate {
         Ok(())
     }
 
+    /// Emits the late rows, and orders the others by their panes; `None` if there are none.
+    fn sort_into_panes(&mut self, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Option<Routed>> {
+        if batch.num_rows() == 0 {
+            return Ok(None);
+        }
+        let mut routes = self.route(&batch, cx)?;
+        if !routes.late.is_empty() {
+            self.emit_late(&batch, std::mem::take(&mut routes.late), cx, out)?;
+        }
+        if routes.rows.is_empty() {
+            return Ok(None);
+        }
+        let (order, ends) = routes.by_target();
+        let batch = if order.iter().copied().eq(0..batch.num_rows() as u32) {
+            batch
+        } else {
+            let weights = batch.weights.take(&order);
+            let rows = take_record_batch(&batch.rows, &UInt32Array::from(order)).map_err(Diagnostic::internal)?;
+            DeltaBatch::new(rows, weights)
+        };
+        let mut keys = std::mem::take(&mut self.keys);
+        let has_one_key = self.codec.encode_once_if_equal(&batch.rows, &mut keys)?;
+        Ok(Some(Routed { batch, keys, has_one_key, targets: routes.targets, ends, added: 0 }))
+    }
+
+    /// Adds as many rows as their state can be loaded for.
+    fn add_step(&mut self, routed: &mut Routed, cx: &mut OpCx<'_>) -> Result<Progress> {
+        let Routed { batch, keys, has_one_key, targets, ends, added } = routed;
+        if !self.panes.load(cx) {
+            return Ok(Progress::Waiting);
+        }
+        let step_rows = step_rows_of(cx.shard, &batch.rows, self.aggregates.loaded_bytes());
+        let (first, end) = (*added, added.saturating_add(step_rows).min(batch.num_rows()));
+        while *added < end {
+            let at = ends.partition_point(|end| *end <= *added);
+            let (target, from, to) = (&targets[at], *added, ends[at].min(end));
+            let keys = some(keys, if *has_one_key { 0..1 } else { from..to });
+            let rows = DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from));
+            let table = self.panes.pane(cx.shard, PaneKind::Pane, target.span, target.keep_until_us).table;
+            let access = if is_partial(&rows.rows) { Access::Merge } else { Access::Add(&rows.rows) };
+            if !self.aggregates.load(cx, table, &keys, access)? {
+                return Ok(if from == first { Progress::Waiting } else { Progress::More });
+            }
+            self.accumulate(target, &keys, &rows, cx.shard)?;
+            if let Layout::Slices(_) = self.layout {
+                self.firing.due_with(target);
+            }
+            *added = to;
+        }
+        Ok(if end < batch.num_rows() { Progress::More } else { Progress::Done })
+    }
+
     /// Adds rows with these keys to a pane.
     fn accumulate(&mut self, target: &Target, keys: &KeyBatch<'_>, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         let width = self.aggregates.record_width();
@@ -360,41 +417,23 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        if batch.num_rows() == 0 {
-            return Ok(());
-        }
-        let mut routes = self.route(&batch, cx)?;
-        if !routes.late.is_empty() {
-            self.emit_late(&batch, std::mem::take(&mut routes.late), cx, out)?;
-        }
-        if routes.rows.is_empty() {
-            return Ok(());
-        }
-        let (order, ends) = routes.by_target();
-        let batch = if order.iter().copied().eq(0..batch.num_rows() as u32) {
-            batch
-        } else {
-            let weights = batch.weights.take(&order);
-            let rows = take_record_batch(&batch.rows, &UInt32Array::from(order)).map_err(Diagnostic::internal)?;
-            DeltaBatch::new(rows, weights)
-        };
-        let mut keys = std::mem::take(&mut self.keys);
-        let has_one_key = self.codec.encode_once_if_equal(&batch.rows, &mut keys)?;
-        let mut from = 0;
-        for (target, to) in routes.targets.iter().zip(ends) {
-            let (first, end) = if has_one_key { (0, 1) } else { (from, to) };
-            let of_target =
-                KeyBatch { bytes: &keys.bytes, offsets: &keys.offsets[first..=end], hashes: &keys.hashes[first..end] };
-            let rows = DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from));
-            self.accumulate(target, &of_target, &rows, cx.shard)?;
-            if let Layout::Slices(_) = self.layout {
-                self.firing.due_with(target);
-            }
-            from = to;
-        }
-        self.keys = keys;
+    fn on_delta(&mut self, port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        cx.may_wait = false;
+        while self.on_part(port, &mut batch, cx, out)? != Progress::Done {}
         Ok(())
+    }
+
+    fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.routed.is_none() {
+            self.routed = self.sort_into_panes(rest.take(), cx, out)?;
+        }
+        let Some(mut routed) = self.routed.take() else { return Ok(Progress::Done) };
+        let progress = self.add_step(&mut routed, cx)?;
+        match progress {
+            Progress::Done => self.keys = routed.keys,
+            _ => self.routed = Some(routed),
+        }
+        Ok(progress)
     }
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
@@ -416,6 +455,19 @@ pub(super) struct Target {
     pub(super) keep_until_us: i64,
     /// For a slice, the open windows that cover it.
     pub(super) windows: Vec<Window>,
+}
+
+/// A batch in the order of its panes.
+#[derive(Debug)]
+struct Routed {
+    batch: DeltaBatch,
+    keys: Keys,
+    has_one_key: bool,
+    /// The panes, and where the rows of each end.
+    targets: Vec<Target>,
+    ends: Vec<usize>,
+    /// How many rows are done.
+    added: usize,
 }
 
 /// Rows of a batch and their panes.

@@ -5,12 +5,13 @@ use std::ops::Bound;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::{cast, take};
-use tiderace_storage::{RecordRef, Shard, TableId};
+use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
 use super::aggregate::{Layout, Target, WindowAggregate, WindowEmission};
 use super::assign::window_columns;
 use super::panes::{PaneKind, Panes};
 use super::spec::{Window, WindowCursor, WindowKind};
+use crate::aggregate::Access;
 use crate::aggregate::group::same_rows;
 use crate::aggregate::migrate::Gaps;
 use crate::batch::{DeltaBatch, Weights};
@@ -18,6 +19,7 @@ use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::row_json;
 use crate::key::Keys;
+use crate::state::loading::{has_spilled, scan_keys};
 use crate::touched::Touched;
 use crate::types::data_type_name;
 use crate::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
@@ -38,6 +40,8 @@ pub(super) struct Firing {
     after: Vec<After>,
     records: Vec<RecordRef>,
     keys: Keys,
+    /// Once state has spilled: the keys that the first action takes next, and its cursor after them.
+    scanned: Option<(Keys, Option<u64>)>,
 }
 
 #[derive(Debug)]
@@ -85,6 +89,16 @@ fn rows_of(slot: &[u8]) -> i64 {
 }
 
 impl Firing {
+    /// Sets `records` to the next groups of a table, and returns the next cursor.
+    fn next_groups(&mut self, table: &PointTable, cursor: u64, max: usize) -> Option<u64> {
+        self.records.clear();
+        let Some((keys, next)) = self.scanned.take() else { return table.scan(cursor, max, &mut self.records) };
+        let mut found = Vec::new();
+        table.find(&keys.as_batch(), &mut found);
+        self.records.extend(found.into_iter().flatten());
+        next
+    }
+
     /// Schedules the windows covering a slice that received rows.
     pub(super) fn due_with(&mut self, target: &Target) {
         self.due.extend(target.windows.iter().map(|w| (w.end_us, w.start_us)));
@@ -106,6 +120,9 @@ impl Firing {
 impl WindowAggregate {
     pub(super) fn fire(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if !self.firing.in_mark {
+            if !self.panes.load(cx) {
+                return Ok(Progress::Waiting);
+            }
             self.firing.in_mark = true;
             let now_us = self.now(mark.watermark, mark.time_us);
             self.plan_changes(now_us);
@@ -117,10 +134,15 @@ impl WindowAggregate {
                 }
             }
         }
-        let mut budget = SLICE_ROWS;
+        let step_rows = self.aggregates.step_rows(cx.shard).min(SLICE_ROWS);
+        let mut budget = step_rows;
         while budget > 0
             && let Some(action) = self.firing.actions.pop_front()
         {
+            if !self.load(&action, budget, cx)? {
+                self.firing.actions.push_front(action);
+                break;
+            }
             let (cost, rest) = self.perform(action, budget, cx, out)?;
             budget = budget.saturating_sub(cost + ACTION_ROWS);
             if let Some(rest) = rest {
@@ -129,11 +151,45 @@ impl WindowAggregate {
         }
         self.flush(cx, out)?;
         if !self.firing.actions.is_empty() {
-            return Ok(Progress::More);
+            return Ok(if budget == step_rows { Progress::Waiting } else { Progress::More });
         }
-        self.aggregates.release(cx.shard);
-        self.firing.in_mark = false;
-        Ok(Progress::Done)
+        let progress = self.aggregates.release_step(cx);
+        self.firing.in_mark = progress != Progress::Done;
+        Ok(progress)
+    }
+
+    /// Loads what [`perform`](Self::perform) reads; returns `false` while it is on its way from the device.
+    fn load(&mut self, action: &Action, rows_max: usize, cx: &mut OpCx<'_>) -> Result<bool> {
+        let aggregates = &mut self.aggregates;
+        let (table, cursor, rows_max, access, into) = match action {
+            _ if !has_spilled(cx.shard) => return Ok(true),
+            Action::Changes { table, touched, at, .. } => {
+                return touched.load(*at..touched.len().min(*at + rows_max.div_ceil(2)), *table, aggregates, cx);
+            }
+            Action::Merge { from, into, cursor, .. } => {
+                (*from, cursor, rows_max.div_ceil(MERGED_ROW_COST), Access::Merge, Some(*into))
+            }
+            Action::Fire { table, cursor, drops: false, .. } => (*table, cursor, rows_max, Access::Evaluate(&[]), None),
+            Action::Drop { .. } if !aggregates.needs_forget() => return Ok(true),
+            Action::Fire { table, cursor, .. } | Action::Drop { table, cursor } => {
+                (*table, cursor, rows_max, Access::Remove, None)
+            }
+        };
+        let (keys, next) = self.firing.scanned.get_or_insert_with(|| {
+            let mut keys = Keys::default();
+            let next = scan_keys(cx.shard, (table, aggregates.record_width()), *cursor, rows_max, cx.may_wait, &mut keys);
+            (keys, next)
+        });
+        if keys.hashes.is_empty() && *next == Some(*cursor) {
+            self.firing.scanned = None;
+            return Ok(false);
+        }
+        for table in into.into_iter().chain([table]) {
+            if !aggregates.load(cx, table, &keys.as_batch(), access)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Old and new rows of the changed groups, where old ones may have been emitted.
@@ -246,13 +302,11 @@ impl WindowAggregate {
                 }
                 self.firing.records = records;
                 let cost = 2 * (to - at);
-                if to < touched.len() {
-                    return Ok((cost, Some(Action::Changes { window, table, touched, at: to, dead, is_last })));
+                // With a device the other groups are listed by key, so these can go while they are in memory.
+                if !dead.hashes.is_empty() && (to == touched.len() || cx.shard.has_device()) {
+                    self.firing.after.push(After::Remove { table, dead: std::mem::take(&mut dead) });
                 }
-                if !dead.hashes.is_empty() {
-                    self.firing.after.push(After::Remove { table, dead });
-                }
-                Ok((cost, None))
+                Ok((cost, (to < touched.len()).then_some(Action::Changes { window, table, touched, at: to, dead, is_last })))
             }
             Action::Merge { from, into, cursor, drops } => {
                 if self.aggregates.needs_forget() {
@@ -273,9 +327,8 @@ impl WindowAggregate {
             }
             Action::Fire { window, table, cursor, drops } => {
                 self.expect_rows(false, cx, out)?;
-                let mut records = std::mem::take(&mut self.firing.records);
-                records.clear();
-                let next = cx.shard.point(table, self.aggregates.record_width()).scan(cursor, rows_max, &mut records);
+                let next = self.firing.next_groups(cx.shard.point(table, self.aggregates.record_width()), cursor, rows_max);
+                let records = std::mem::take(&mut self.firing.records);
                 self.collect(window, table, &records, cx)?;
                 let cost = records.len();
                 if drops && self.aggregates.needs_forget() {
@@ -294,8 +347,8 @@ impl WindowAggregate {
                     self.firing.after.push(After::Drop { table });
                     return Ok((0, None));
                 }
-                let mut records = Vec::new();
-                let next = cx.shard.point(table, self.aggregates.record_width()).scan(cursor, rows_max, &mut records);
+                let next = self.firing.next_groups(cx.shard.point(table, self.aggregates.record_width()), cursor, rows_max);
+                let records = std::mem::take(&mut self.firing.records);
                 let cost = records.len();
                 self.firing.after.push(After::Forget { table, records });
                 if next.is_none() {
@@ -333,11 +386,10 @@ impl WindowAggregate {
     }
 
     fn merge(&mut self, from: TableId, into: TableId, cursor: u64, rows_max: usize, shard: &mut Shard) -> Option<u64> {
-        let Firing { records, keys, .. } = &mut self.firing;
         let width = self.aggregates.record_width();
-        records.clear();
         let source = shard.point(from, width);
-        let next = source.scan(cursor, rows_max, records);
+        let next = self.firing.next_groups(source, cursor, rows_max);
+        let Firing { records, keys, .. } = &mut self.firing;
         keys.bytes.clear();
         keys.offsets.clear();
         keys.hashes.clear();

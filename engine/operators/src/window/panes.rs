@@ -8,6 +8,8 @@ use std::ops::{Bound, Range};
 use tiderace_storage::{Shard, TableId};
 
 use super::spec::Window;
+use crate::OpCx;
+use crate::state::loading::Loader;
 use crate::touched::Touched;
 
 /// A table of groups.
@@ -99,6 +101,13 @@ impl Panes {
 
     pub(super) fn get(&self, kind: PaneKind, span: Window) -> Option<&Pane> {
         if kind == PaneKind::Pane { &self.panes } else { &self.prefixes }.get(&(span.end_us, span.start_us))
+    }
+
+    /// Loads the stored list; returns `false` while it is on its way.
+    pub(super) fn load(&self, cx: &mut OpCx<'_>) -> bool {
+        let Some(mut loader) = Loader::new(cx) else { return true };
+        loader.range(self.directory, &[], &[u8::MAX], usize::MAX);
+        loader.is_ready()
     }
 
     /// Stores the time up to which windows were closed.

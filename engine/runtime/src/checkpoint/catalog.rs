@@ -33,6 +33,14 @@ pub(crate) struct CatalogEntry {
     pub(super) columns: Option<OperatorColumns>,
 }
 
+impl CatalogEntry {
+    /// The entry as a checkpoint of `shard` lists it: without the optional tables that it doesn't have.
+    pub(crate) fn stored(mut self, shard: &Shard) -> Self {
+        self.tables.retain(|table| !table.is_optional || shard.table_bytes().any(|(id, _)| table.ids.contains(&id.0)));
+        self
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TableEntry {
@@ -42,6 +50,8 @@ struct TableEntry {
     row_format: u16,
     width: usize,
     ids: Range<u64>,
+    #[serde(skip)]
+    is_optional: bool,
 }
 
 impl TableEntry {
@@ -53,6 +63,7 @@ impl TableEntry {
             row_format: RowFormat::VERSION,
             width: spec.width,
             ids: spec.ids.clone(),
+            is_optional: spec.is_optional,
         }
     }
 
@@ -172,7 +183,7 @@ impl Catalog {
             }
             moves.extend(within(present, &old.ids).map(|id| (TableId(id), TableId(id - old.ids.start + new.ids.start))));
         }
-        match declared.iter().find(|new| stored.tables.iter().all(|old| old.role != new.role)) {
+        match declared.iter().find(|new| !new.is_optional && stored.tables.iter().all(|old| old.role != new.role)) {
             Some(new) => refuse(&new.role, "is not in the checkpoint"),
             None => Ok(moves),
         }

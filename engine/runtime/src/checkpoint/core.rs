@@ -21,8 +21,10 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, IoThread};
 
-/// Bytes captured per turn, which takes a few microseconds.
+/// Bytes captured at a time, which takes a few microseconds.
 const SLICE_BYTES: usize = 64 << 10;
+/// The longest that a capture goes on within one turn.
+const TURN_MAX: Duration = Duration::from_millis(1);
 /// How many blocks of about 64 KiB wait for the thread that writes them.
 const BLOCKS_MAX: usize = 32;
 /// State up to this size is captured whole when too much of the folder is out of date: a few milliseconds of core time in total.
@@ -82,6 +84,8 @@ pub(crate) struct CoreCheckpoints {
     /// The number of blocks consumed by the writer thread, and its value when the queue was found full.
     taken: Arc<AtomicU64>,
     full_at: Option<u64>,
+    /// When the capture last had its turn.
+    sliced_at: Instant,
     blocks: Vec<CapturedBlock>,
     /// Sent to the writer once the capture ends.
     cut: Option<Box<Cut>>,
@@ -223,6 +227,7 @@ impl CoreFolder {
             waiting: VecDeque::new(),
             taken,
             full_at: None,
+            sliced_at: Instant::now(),
             blocks: Vec::new(),
             cut: None,
             has_cut_last: false,
@@ -298,7 +303,11 @@ impl CoreCheckpoints {
 
     /// Cuts: the shard's present state and `note` are this core's part of the next checkpoint. `ending` is set if it is
     /// the core's last one.
-    pub(crate) fn cut(&mut self, shard: &mut Shard, note: CoreNote, time_us: i64, ending: Option<Ending>) -> Result<()> {
+    pub(crate) fn cut(&mut self, shard: &mut Shard, mut note: CoreNote, time_us: i64, ending: Option<Ending>) -> Result<()> {
+        for node in &mut note.nodes {
+            node.catalog = node.catalog.take().map(|entry| entry.stored(shard));
+        }
+        self.sliced_at = Instant::now();
         let state_bytes = shard.state_bytes();
         let is_large = state_bytes > WHOLE_BYTES_MAX;
         let wants_whole = self.is_damaged.load(Ordering::Relaxed) || !is_large && self.is_outgrown.load(Ordering::Relaxed);
@@ -318,6 +327,19 @@ impl CoreCheckpoints {
         if !self.is_capturing() {
             return false;
         }
+        // A long turn changes much state. With one slice for each, the capture would still be running at the next cut.
+        let now = Instant::now();
+        let until = now + ((now - self.sliced_at) / 4).min(TURN_MAX);
+        loop {
+            let more = self.slice(shard);
+            self.sliced_at = Instant::now();
+            if !more || self.cut.is_none() || !self.waiting.is_empty() || self.sliced_at >= until {
+                return more;
+            }
+        }
+    }
+
+    fn slice(&mut self, shard: &mut Shard) -> bool {
         let before = self.waiting.len();
         if self.waiting.is_empty() && self.cut.is_some() {
             let more = shard.capture_slice(SLICE_BYTES, &mut self.blocks);

@@ -71,7 +71,11 @@ impl CoreImage {
 
     /// The state's part of a checkpoint, other than its tables.
     pub fn note(&self) -> CoreNote {
-        let nodes = self.nodes.iter().enumerate().map(|(at, state)| state.note(self.catalog.entry(at)));
+        let nodes = self
+            .nodes
+            .iter()
+            .enumerate()
+            .map(|(at, state)| state.note(self.catalog.entry(at).map(|entry| entry.stored(&self.state.shard))));
         CoreNote { records: self.state.shard.records(), nodes: nodes.collect(), routes_by_prefix: true }
     }
 

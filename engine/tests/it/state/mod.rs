@@ -7,8 +7,10 @@ mod expiry;
 mod hot_key;
 mod late;
 mod lenient;
+mod loading;
 mod records;
 mod released;
+mod texts;
 mod views;
 
 use std::sync::Arc;

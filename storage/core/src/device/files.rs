@@ -293,12 +293,16 @@ pub(super) fn readable_bytes(file: &File, offset: u64, len: usize) -> io::Result
 /// The result of a short read, if the page cache has all of it. Never waits for the disk.
 pub(super) fn read_cached(open: &OpenFile, op: &DeviceOp) -> Option<Done> {
     let DeviceOp::Read { offset, len: len @ 1..=SHORT_READ_BYTES, .. } = op else { return None };
-    if open.direct.is_some() || *offset >= 1 << 62 {
+    if open.direct.is_some() {
         return None;
     }
     let mut data = vec![0; *len];
-    let read = preadv2(&*open.file, &mut [io::IoSliceMut::new(&mut data)], *offset, ReadWriteFlags::NOWAIT);
-    (read == Ok(*len)).then_some(Done::Data(data))
+    fill_from_cache(&open.file, *offset, &mut data).then_some(Done::Data(data))
+}
+
+fn fill_from_cache(file: &File, offset: u64, into: &mut [u8]) -> bool {
+    let len = into.len();
+    offset < 1 << 62 && preadv2(file, &mut [io::IoSliceMut::new(into)], offset, ReadWriteFlags::NOWAIT) == Ok(len)
 }
 
 /// Reads until the buffer is full or the file ends; returns the bytes read.
@@ -332,6 +336,10 @@ impl Device for FileDevice {
         let result = self.perform(&op);
         self.complete(token, result);
         token
+    }
+
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        self.files.get(file).is_some_and(|file| fill_from_cache(file, offset, into))
     }
 
     fn poll(&mut self, done: &mut Vec<Completion>) {

@@ -206,6 +206,11 @@ pub trait Device: fmt::Debug {
         ops.into_iter().map(|op| self.submit(op)).collect()
     }
 
+    /// Fills `into` if that needs no waiting, as when the page cache has the bytes. After `false`, submit a read.
+    fn read_cached(&mut self, _file: &FileName, _offset: u64, _into: &mut [u8]) -> bool {
+        false
+    }
+
     /// Appends new completions to `done` without blocking.
     fn poll(&mut self, done: &mut Vec<Completion>);
 
@@ -241,6 +246,10 @@ impl<D: Device + ?Sized> Device for Box<D> {
         (**self).submit_all(ops)
     }
 
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        (**self).read_cached(file, offset, into)
+    }
+
     fn poll(&mut self, done: &mut Vec<Completion>) {
         (**self).poll(done);
     }
@@ -265,6 +274,10 @@ impl<D: Device + ?Sized> Device for &mut D {
 
     fn submit_all(&mut self, ops: Vec<DeviceOp>) -> Vec<Token> {
         (**self).submit_all(ops)
+    }
+
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        (**self).read_cached(file, offset, into)
     }
 
     fn poll(&mut self, done: &mut Vec<Completion>) {

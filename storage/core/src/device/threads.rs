@@ -133,6 +133,10 @@ impl Device for ThreadsDevice {
         token
     }
 
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        self.files.read_cached(file, offset, into)
+    }
+
     fn poll(&mut self, done: &mut Vec<Completion>) {
         self.files.poll(done);
         done.append(&mut self.shared.lock().done);

@@ -186,6 +186,10 @@ impl Device for UringDevice {
         tokens
     }
 
+    fn read_cached(&mut self, file: &FileName, offset: u64, into: &mut [u8]) -> bool {
+        self.files.read_cached(file, offset, into)
+    }
+
     fn poll(&mut self, done: &mut Vec<Completion>) {
         self.files.poll(done);
         let mut ended = std::mem::take(&mut self.ended);

@@ -154,8 +154,9 @@ impl OrderedTable {
         self.write_hand = (chunk, at);
     }
 
-    /// The first `max` evicted blocks of a range. Its blocks in memory count as used.
-    pub(crate) fn evicted_in(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Vec<EvictedBlock> {
+    /// The first `max` evicted blocks of a range. Its blocks in memory count as used. Stops when `bytes`, from which it
+    /// subtracts the size of each block, is used up.
+    pub(crate) fn evicted_in(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize, bytes: &mut usize) -> Vec<EvictedBlock> {
         let mut evicted = Vec::new();
         if self.chunks.is_empty() || self.evicted_blocks() == 0 {
             return evicted;
@@ -166,6 +167,7 @@ impl OrderedTable {
         };
         let is_first = (chunk, at);
         while evicted.len() < max
+            && *bytes > 0
             && let Some(blocks) = self.chunks.get(chunk)
         {
             let Some(block) = blocks.list.get(at) else {
@@ -180,6 +182,7 @@ impl OrderedTable {
             if is_behind && (chunk, at) != is_first {
                 break;
             }
+            *bytes = bytes.saturating_sub(block.live_bytes().max(self.block_bytes));
             if block.is_resident() {
                 block.touch();
             } else {
@@ -188,6 +191,15 @@ impl OrderedTable {
             at += 1;
         }
         evicted
+    }
+
+    /// The first key of the block before the one that would contain `key`, if there is one. Reads nothing.
+    #[must_use]
+    pub fn block_before(&self, key: &[u8]) -> Option<&[u8]> {
+        self.chunks.first()?;
+        let (chunk, at) = self.block_of(key);
+        let before = self.chunks[chunk].list[..at].last().or_else(|| self.chunks[..chunk].last()?.list.last())?;
+        Some(before.first_key())
     }
 
     /// Loads a block that was read, unless it was changed or loaded meanwhile. `is_to_be_written`: marks it dirty, so that it is

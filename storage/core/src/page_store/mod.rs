@@ -35,6 +35,8 @@ pub(crate) const READS_MAX: usize = 256;
 const PART_READS_MAX: usize = 96;
 /// Longest piece of buffered pages, unless one page is longer: the size of io_uring's registered buffers.
 const PIECE_BYTES: usize = 128 << 10;
+/// The same for scratch pages. Long writes get large folios in the page cache, which are cheaper to fill, search and free.
+const SCRATCH_PIECE_BYTES: usize = 1 << 20;
 /// Bytes that one slice submits.
 const SLICE_BYTES: usize = 64 << 10;
 
@@ -114,6 +116,8 @@ pub enum StoreError {
 
 #[derive(Debug, Default)]
 struct Segment {
+    /// Its file, once a record was read from it.
+    name: Option<FileName>,
     sectors: u32,
     live_sectors: u64,
     /// Manifests that reference pages in it.
@@ -387,11 +391,13 @@ impl PageStore {
         let segment = self.segments.entry(tail).or_default();
         let sector = segment.sectors;
         let needed = frame_bytes(page.len());
+        let piece_bytes =
+            if self.is_scratch { (self.options.batch_bytes / 4).clamp(PIECE_BYTES, SCRATCH_PIECE_BYTES) } else { PIECE_BYTES };
         let pieces = &mut self.gathered.entry(tail).or_default().pieces;
-        if pieces.last().is_none_or(|(_, bytes)| bytes.len() + needed > PIECE_BYTES) {
+        if pieces.last().is_none_or(|(_, bytes)| bytes.len() + needed > piece_bytes) {
             // Reserved at its final length, so that it isn't copied while it grows.
-            let is_alone = 2 * needed > PIECE_BYTES;
-            let room = if is_alone { needed } else { PIECE_BYTES.min(self.options.batch_bytes).max(needed) };
+            let is_alone = 2 * needed > piece_bytes;
+            let room = if is_alone { needed } else { piece_bytes.min(self.options.batch_bytes).max(needed) };
             pieces.push((u64::from(sector) * SECTOR_BYTES as u64, Vec::with_capacity(room)));
         }
         let Some((_, bytes)) = pieces.last_mut() else { unreachable!("there is one: the last that was pushed") };
@@ -655,6 +661,17 @@ impl PageStore {
         self.reading_bytes += reading.bytes();
         self.reads.insert(token, reading);
         self.counts.pages_read += 1;
+    }
+
+    /// Reads a part of a page into `bytes`, if that needs no waiting. Errors are left to the ordinary read that follows.
+    pub(crate) fn read_cached(&mut self, part: &PartRead, bytes: &mut Vec<u8>) -> bool {
+        let Some(segment) = self.segments.get_mut(&part.location.segment) else { return false };
+        let file = segment.name.get_or_insert_with(|| segment_name(part.location.segment));
+        bytes.resize(part.range.len(), 0);
+        let is_read =
+            self.device.read_cached(file, part.location.offset() + part.range.start as u64, bytes) && part.is_intact(bytes);
+        self.counts.pages_read += u64::from(is_read);
+        is_read
     }
 
     /// How many parts of pages may be requested now.

@@ -62,12 +62,15 @@ pub(crate) struct PartRead {
 }
 
 impl PartRead {
+    pub(super) fn is_intact(&self, bytes: &[u8]) -> bool {
+        bytes.chunks(UNIT_BYTES).map(crc32c).eq(self.checksums.iter().copied())
+    }
+
     /// Checks what was read; an error says why it isn't the expected part.
     pub(super) fn open(&self, bytes: Vec<u8>) -> Result<Vec<u8>, String> {
         if bytes.len() != self.range.len() {
             return Err(format!("read {} B, expected {} B", bytes.len(), self.range.len()));
         }
-        let is_intact = bytes.chunks(UNIT_BYTES).map(crc32c).eq(self.checksums.iter().copied());
-        if is_intact { Ok(bytes) } else { Err("checksum mismatch".to_owned()) }
+        if self.is_intact(&bytes) { Ok(bytes) } else { Err("checksum mismatch".to_owned()) }
     }
 }

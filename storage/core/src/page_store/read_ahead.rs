@@ -1,4 +1,4 @@
-//! Reads frames for a capture without blocking, a few ahead of their use.
+//! Reads frames for a capture or a scan without blocking, a few ahead of their use.
 
 use super::{FrameLocation, ReadTicket, StoreHandle, StoredFrame};
 use crate::shard::TableId;
@@ -8,7 +8,7 @@ pub(crate) const READ_AHEAD_FRAMES: usize = 32;
 /// Frames that are requested ahead take at most this part of the shard's budget.
 const BUDGET_PART: usize = 32;
 
-/// The reads of one capture.
+/// The reads of one capture or scan.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     store: Option<StoreHandle>,
@@ -73,6 +73,13 @@ impl ReadAhead {
     pub(crate) fn forget(&mut self, location: &FrameLocation) {
         if let (Some(at), Some(store)) = (self.position(location), &self.store) {
             store.lock().forget_read(self.reads.swap_remove(at).1);
+        }
+    }
+
+    /// Drops the reads of all other frames.
+    pub(crate) fn retain(&mut self, is_needed: impl Fn(&FrameLocation) -> bool) {
+        while let Some((location, _)) = self.reads.iter().copied().find(|(location, _)| !is_needed(location)) {
+            self.forget(&location);
         }
     }
 

@@ -323,6 +323,10 @@ impl Log {
 
     /// Removes a page's free space from the free lists.
     fn unlist(&mut self, slot: usize) {
+        let page = &self.pages[slot];
+        if page.live == page.used {
+            return;
+        }
         let mut offset = 0;
         while offset + RECORD_BYTES_MIN <= self.pages[slot].used {
             let address = self.address(slot, offset);
@@ -330,6 +334,7 @@ impl Log {
             if lengths.is(LINKED) {
                 self.unlink(address);
             }
+            self.prefetch_walk(slot, offset, lengths.size());
             offset += lengths.size();
         }
     }
@@ -629,20 +634,24 @@ impl Log {
         };
         let mut store = cold.store.lock();
         match store.read_now(cold.table, page.number, frame.location) {
-            Ok(bytes) if bytes.len() == page.used => {
-                let mut buffer = Buffer::zeroed(bytes.len());
-                buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
-                self.loaded_bytes.set(self.loaded_bytes.get() + buffer.len());
-                cold.evicted.set(cold.evicted.get() - 1);
-                cold.loaded.borrow_mut().push((page.number, slot));
-                &page.buffer.get_or_init(|| buffer).bytes()[offset..]
-            }
+            Ok(bytes) if bytes.len() == page.used => &self.install(cold, slot, &bytes)[offset..],
             Ok(_) => &UNREADABLE,
             Err(error) => {
                 store.fail(error);
                 &UNREADABLE
             }
         }
+    }
+
+    /// Brings an evicted page back into memory. It is the first to be evicted again.
+    pub(super) fn install(&self, cold: &Cold, slot: usize, bytes: &[u8]) -> &[u8] {
+        let page = &self.pages[slot];
+        let mut buffer = Buffer::zeroed(bytes.len());
+        buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        self.loaded_bytes.set(self.loaded_bytes.get() + buffer.len());
+        cold.evicted.set(cold.evicted.get() - 1);
+        cold.loaded.borrow_mut().push((page.number, slot));
+        page.buffer.get_or_init(|| buffer).bytes()
     }
 
     /// Where the page in a slot was written to.

@@ -485,7 +485,7 @@ impl Log {
     /// Prefetches ahead of a walk that passes `size` bytes at `offset`. Each step waits for a header, which the processor can't
     /// predict.
     #[inline(always)]
-    fn prefetch_walk(&self, page: usize, offset: usize, size: usize) {
+    pub(super) fn prefetch_walk(&self, page: usize, offset: usize, size: usize) {
         if let Some(buffer) = self.page(page).buffer.get() {
             prefetch_span(buffer, offset + size.max(PREFETCHED_BYTES), size);
         }
@@ -606,7 +606,7 @@ impl Log {
     // === space
 
     /// Bytes of live records, in memory or not: the size of new pages scales with this.
-    fn total_live_bytes(&self) -> usize {
+    pub(super) fn total_live_bytes(&self) -> usize {
         self.live_bytes + self.cold.as_ref().map_or(0, |cold| cold.sealed_live)
     }
 
@@ -774,7 +774,8 @@ impl Log {
     }
 
     fn add_page(&mut self, bytes: usize) -> usize {
-        let buffer = Buffer::zeroed(bytes);
+        // Free space goes to the device with its page, and must not carry other tables' data.
+        let buffer = if self.cold.is_some() { Buffer::zeroed(bytes) } else { Buffer::for_overwriting(bytes) };
         self.page_bytes += buffer.len();
         self.allocated_bytes += buffer.len();
         let slot = self.add_slot();
@@ -826,19 +827,24 @@ impl Log {
 
     /// Appends up to `max` addresses of live records after `cursor` (0 at first); returns the next cursor, or `None` at the end.
     /// Skips pages from `end_number` on. `now_at` returns where a sealed record is now, by its hash and address, if it is live.
+    /// `found` gets the address on the page, and the present one. The scan pauses at an evicted page for which `load` is false.
     pub(super) fn scan(
         &self,
         cursor: u64,
         end_number: u64,
         max: usize,
         now_at: impl Fn(u64, u64) -> Option<u64>,
-        mut found: impl FnMut(u64),
+        mut load: impl FnMut(usize) -> bool,
+        mut found: impl FnMut(u64, u64),
     ) -> Option<u64> {
         let (mut page_no, mut offset) = if cursor == 0 { (0, 0) } else { self.split(cursor) };
         let mut left = max;
         while page_no < self.pages.len() {
             let page = &self.pages[page_no];
             if page.in_use && page.used > 0 && page.number < end_number {
+                if page.buffer.get().is_none() && (left == 0 || !load(page_no)) {
+                    return Some(self.address(page_no, offset));
+                }
                 let sealed = page.number < self.sealed_below;
                 let bytes = self.from(self.address(page_no, 0));
                 while offset + RECORD_BYTES_MIN <= page.used.min(bytes.len()) {
@@ -850,7 +856,7 @@ impl Log {
                     if lengths.is(LIVE) {
                         let now = if sealed { now_at(Self::word(bytes, offset + 8), address) } else { Some(address) };
                         if let Some(now) = now {
-                            found(now);
+                            found(address, now);
                             left -= 1;
                         }
                     }

@@ -10,6 +10,7 @@ mod page;
 mod page_capture;
 mod pending;
 mod pieces;
+mod scan;
 
 use std::cell::{Cell, RefCell};
 
@@ -23,7 +24,7 @@ pub(crate) use capture::{Captured, read_removals};
 pub(crate) use cold::PageImage;
 pub use expiry::{ExpiringTable, TimeToLive};
 pub(crate) use expiry::{STAMP_BYTES, SWEEP_RECORDS_PER_TURN};
-use index::{ADDRESS_BITS, Index, SELF_SUFFICIENT_BITS};
+use index::{Index, SELF_SUFFICIENT_BITS};
 use log::{CommonLayout, HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, VALUE_BYTES_MAX};
 pub(crate) use merging::MemoryUse;
 pub(crate) use page::{PageRecord, read_page};
@@ -149,9 +150,6 @@ pub struct PointTable {
 
 /// Longest buffer that is kept.
 const RECORD_COPY_KEPT_BYTES: usize = 4096;
-
-/// The upper bits of a scan's cursor are its number, the lower ones an address.
-const SCAN_NUMBERS: u64 = (1 << (64 - ADDRESS_BITS)) - 1;
 
 impl PointTable {
     pub(crate) fn new(value_width: usize, layout: &TableLayout, account: Account) -> Self {
@@ -578,58 +576,6 @@ impl PointTable {
                 let found = index.replace(hash, from, to);
                 debug_assert!(found, "a live record is in the index");
             });
-        }
-    }
-
-    /// Appends up to `max` live records to `out`, resuming after `cursor` (0 at first); returns the next cursor, or `None` at the
-    /// end. Records created meanwhile may or may not be seen, all others are seen once, whatever is removed meanwhile; `put` with
-    /// a different length recreates the record. A scan that isn't continued to its end must be closed with
-    /// [`end_scan`](Self::end_scan), or pages stay uncompacted.
-    pub fn scan(&self, cursor: u64, max: usize, out: &mut Vec<RecordRef>) -> Option<u64> {
-        let stored = self.log.cold.is_some();
-        let (address, number) = (cursor & ((1 << ADDRESS_BITS) - 1), cursor >> ADDRESS_BITS);
-        let end = match (stored, cursor) {
-            (false, _) => u64::MAX,
-            (true, 0) => self.log.next_number,
-            (true, _) => self.scan_ends.borrow().iter().find(|(n, _)| *n == number).map_or(0, |(_, end)| *end),
-        };
-        let now_at = |hash, at| {
-            if self.index.contains(hash, at) {
-                return Some(at);
-            }
-            // The record may have been copied since the scan began; then the copy is past the scan's end, and is returned here.
-            // An older copy is returned at its own address.
-            let now = self.log.forwarded(at);
-            (now != at && self.log.page_number(now) >= end && self.index.contains(hash, now)).then_some(now)
-        };
-        let next = self.log.scan(address, end, max, now_at, |at| out.push(RecordRef(at)));
-        match (cursor, next) {
-            (0, Some(next)) => {
-                self.open_scans.set(self.open_scans.get() + 1);
-                if !stored {
-                    return Some(next);
-                }
-                let number = self.scan_number.get() % SCAN_NUMBERS + 1;
-                self.scan_number.set(number);
-                self.scan_ends.borrow_mut().push((number, end));
-                self.log.floor.set(end);
-                Some(next | number << ADDRESS_BITS)
-            }
-            (1.., None) => {
-                self.scan_ends.borrow_mut().retain(|(n, _)| *n != number);
-                self.end_scan();
-                None
-            }
-            (_, next) => next.map(|next| next | number << ADDRESS_BITS),
-        }
-    }
-
-    /// Abandons a scan that returned a cursor and won't be continued.
-    pub fn end_scan(&self) {
-        self.open_scans.set(self.open_scans.get().saturating_sub(1));
-        if self.open_scans.get() == 0 {
-            self.scan_ends.borrow_mut().clear();
-            self.log.floor.set(0);
         }
     }
 

@@ -88,6 +88,33 @@ impl PointTable {
         None
     }
 
+    /// The address and hash of each evicted record that may have one of these hashes, by address.
+    pub(crate) fn evicted_records(&self, hashes: &[u64]) -> Vec<(u64, u64)> {
+        let mut evicted = Vec::new();
+        for (i, hash) in hashes.iter().enumerate() {
+            if let Some(ahead) = hashes.get(i + super::BUCKETS_AHEAD) {
+                self.index.prefetch(*ahead);
+            }
+            let mut probe = self.index.probe(*hash);
+            while let Some(at) = probe.next() {
+                if !self.log.is_resident(at) {
+                    evicted.push((at, *hash));
+                }
+            }
+        }
+        evicted.sort_unstable_by_key(|(at, _)| *at);
+        evicted.dedup_by_key(|(at, _)| *at);
+        evicted
+    }
+
+    /// Copies a live, evicted record to the tail; returns whether `read` has it.
+    pub(crate) fn fetch_record(&mut self, at: u64, read: PageRead<'_>) -> bool {
+        let Some(record) = self.log.record_in(at, read) else { return false };
+        self.move_to_tail(Log::word(record, 8), at, record);
+        self.settle();
+        true
+    }
+
     /// Copies all records in `read` that may have this hash to the tail.
     pub(crate) fn fetch_from(&mut self, hash: u64, read: PageRead<'_>) {
         for (at, record) in self.candidates_in(hash, read) {
@@ -240,7 +267,9 @@ impl PointTable {
     /// records.
     #[must_use]
     pub fn room_for_entries(&self, keys: &KeyBatch<'_>) -> usize {
-        self.room_for(keys.len(), keys.bytes.len() + keys.len() * self.value_width)
+        // The batch may be a part of its buffer.
+        let key_bytes = keys.offsets.first().zip(keys.offsets.last()).map_or(0, |(start, end)| (end - start) as usize);
+        self.room_for(keys.len(), key_bytes + keys.len() * self.value_width)
     }
 
     /// Memory that can't be evicted: the index and the page directory, unless compaction will shrink them. 0 where records expire, as both

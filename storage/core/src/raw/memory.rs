@@ -3,6 +3,7 @@
 //! Higher layers work on the slices handed out here, with bounds checks, so no bug elsewhere can touch foreign memory.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::cell::RefCell;
 use std::fmt;
 use std::ptr::NonNull;
 use std::slice;
@@ -13,8 +14,15 @@ pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 pub(crate) const SYSTEM_PAGE_BYTES: usize = 4096;
 /// Alignment of every buffer: a cache line.
 const ALIGNMENT: usize = 64;
+/// How many freed huge pages a thread keeps. They are used before any is mapped, so they don't raise the peak of its tables.
+const SPARE_PAGES_MAX: usize = 8;
 
-/// Owned memory, zero at first, aligned to 64 bytes, a multiple of 64 bytes long.
+thread_local! {
+    /// Compaction and windows free pages about as fast as they need new ones, which the kernel would have to supply again.
+    static SPARE_PAGES: RefCell<Vec<Buffer>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Owned, initialized memory, aligned to 64 bytes, a multiple of 64 bytes long.
 pub(crate) struct Buffer {
     start: NonNull<u64>,
     bytes: usize,
@@ -25,7 +33,11 @@ pub(crate) struct Buffer {
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     Mapped,
-    Allocated { alignment: u32 },
+    /// Mapped, and in the list of spare pages.
+    Spare,
+    Allocated {
+        alignment: u32,
+    },
 }
 
 // SAFETY: a Buffer owns its memory exclusively and hands it out only by the borrow rules of its own `&` and `&mut`; `u64` is Send
@@ -37,6 +49,26 @@ unsafe impl Sync for Buffer {}
 impl Buffer {
     /// At least `bytes` (> 0) of zeros.
     pub(crate) fn zeroed(bytes: usize) -> Self {
+        let Some(mut spare) = Self::spare(bytes) else { return Self::fresh(bytes) };
+        spare.bytes_mut().fill(0);
+        spare
+    }
+
+    /// Like [`zeroed`](Self::zeroed), but it may hold the bytes of an earlier buffer.
+    pub(crate) fn for_overwriting(bytes: usize) -> Self {
+        Self::spare(bytes).unwrap_or_else(|| Self::fresh(bytes))
+    }
+
+    fn spare(bytes: usize) -> Option<Self> {
+        if bytes != HUGE_PAGE_BYTES {
+            return None;
+        }
+        let mut spare = SPARE_PAGES.try_with(|pages| pages.borrow_mut().pop()).ok()??;
+        spare.origin = Origin::Mapped;
+        Some(spare)
+    }
+
+    fn fresh(bytes: usize) -> Self {
         let bytes = bytes.max(1).next_multiple_of(ALIGNMENT);
         if bytes >= HUGE_PAGE_BYTES
             && let Some(start) = map(bytes)
@@ -102,7 +134,16 @@ impl Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         match self.origin {
-            Origin::Mapped => {
+            Origin::Mapped if self.bytes == HUGE_PAGE_BYTES => {
+                // It takes over the memory, and unmaps it if the list is full or the thread is ending.
+                let spare = Self { start: self.start, bytes: self.bytes, origin: Origin::Spare };
+                let _ = SPARE_PAGES.try_with(move |pages| {
+                    if pages.borrow().len() < SPARE_PAGES_MAX {
+                        pages.borrow_mut().push(spare);
+                    }
+                });
+            }
+            Origin::Mapped | Origin::Spare => {
                 // SAFETY: `start` and `bytes` are what `map` returned; nobody borrows the buffer any more. munmap of an existing range can
                 // only fail for a lack of kernel memory when it splits a mapping; the range leaks then, which is safe.
                 let _ = unsafe { rustix::mm::munmap(self.start.as_ptr().cast(), self.bytes) };
@@ -143,6 +184,9 @@ fn map(bytes: usize) -> Option<NonNull<u64>> {
     }
     // SAFETY: the range is ours; huge pages are advice, and a kernel without them refuses harmlessly.
     let _ = unsafe { madvise(aligned, bytes, Advice::LinuxHugepage) };
+    // Without huge pages, this saves a fault for every 4 KiB.
+    // SAFETY: the range is ours, and its content stays the same. Kernels before 5.14 refuse harmlessly.
+    let _ = unsafe { madvise(aligned, bytes, Advice::LinuxPopulateWrite) };
     NonNull::new(aligned.cast())
 }
 
@@ -154,6 +198,15 @@ fn map(_bytes: usize) -> Option<NonNull<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(not(miri))]
+    fn a_few_freed_huge_pages_are_reused() {
+        let take = |new: fn(usize) -> Buffer| Vec::from_iter((0..SPARE_PAGES_MAX + 2).map(|_| new(HUGE_PAGE_BYTES)));
+        take(Buffer::zeroed).iter_mut().for_each(|page| page.bytes_mut()[99] = 1);
+        assert_eq!(take(Buffer::for_overwriting).iter().filter(|page| page.bytes()[99] == 1).count(), SPARE_PAGES_MAX);
+        assert!(take(Buffer::zeroed).iter().all(|page| page.bytes()[99] == 0));
+    }
 
     #[test]
     fn buffers_are_zero_aligned_and_writable_to_the_last_byte() {

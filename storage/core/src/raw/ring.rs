@@ -25,6 +25,9 @@ pub(crate) const SLOT_BYTES: usize = 128 << 10;
 /// A shorter read doesn't use a registered buffer: they are kept for whole pages.
 const SLOT_READ_BYTES_MIN: usize = 16 << 10;
 
+/// How many buffers of long direct writes are kept for the next ones.
+const SPARE_BUFFERS_MAX: usize = 8;
+
 /// An operation on a file. Its buffer comes back with the completion.
 #[derive(Debug)]
 pub(crate) enum RingOp {
@@ -108,6 +111,8 @@ pub(crate) struct Ring {
     in_flight: HashMap<u64, InFlight>,
     /// Registered buffers that aren't in use.
     free_slots: Vec<(u16, Buffer)>,
+    /// Buffers of finished direct writes. A sync, which ends a series of writes, frees them.
+    spare_buffers: Vec<Buffer>,
     /// Whether the kernel supports removing files through the ring.
     can_remove: bool,
     refused: Vec<String>,
@@ -133,7 +138,14 @@ impl Ring {
             return Err(io::Error::new(io::ErrorKind::Unsupported, missing_feature));
         }
         let can_remove = probe.is_supported(opcode::UnlinkAt::CODE);
-        let mut made = Self { ring, in_flight: HashMap::new(), free_slots: Vec::new(), can_remove, refused: Vec::new() };
+        let mut made = Self {
+            ring,
+            in_flight: HashMap::new(),
+            free_slots: Vec::new(),
+            spare_buffers: Vec::new(),
+            can_remove,
+            refused: Vec::new(),
+        };
         made.register();
         Ok(made)
     }
@@ -169,12 +181,20 @@ impl Ring {
             // Avoid the copy if the data can be written in place.
             RingOp::Write { data, .. } => (data.as_slice(), direct),
             RingOp::Read { .. } => (&[][..], direct || len >= SLOT_READ_BYTES_MIN),
-            RingOp::Sync { .. } | RingOp::Remove { .. } => return Lent::Data,
+            RingOp::Sync { .. } => {
+                self.spare_buffers.clear();
+                return Lent::Data;
+            }
+            RingOp::Remove { .. } => return Lent::Data,
         };
         let slot = if wants_slot && len <= SLOT_BYTES { self.free_slots.pop() } else { None };
         let (number, mut buffer) = match slot {
             Some((number, buffer)) => (Some(number), buffer),
-            None if direct => (None, Buffer::for_direct_io(len)),
+            None if direct => {
+                let spare = self.spare_buffers.pop().filter(|spare| spare.len() >= len);
+                // Rounded up, as the writes of a series differ a little in length.
+                (None, spare.unwrap_or_else(|| Buffer::for_direct_io(len.next_multiple_of(SLOT_BYTES))))
+            }
             None => return Lent::Data,
         };
         buffer.bytes_mut()[..data.len()].copy_from_slice(data);
@@ -238,8 +258,11 @@ impl Ring {
                 Lent::Data => data.truncate(read),
             }
         }
-        if let Lent::Own(buffer, Some(number)) = lent {
-            self.free_slots.push((number, buffer));
+        let is_kept = matches!(flight.op, RingOp::Write { sync: false, .. }) && self.spare_buffers.len() < SPARE_BUFFERS_MAX;
+        match lent {
+            Lent::Own(buffer, Some(number)) => self.free_slots.push((number, buffer)),
+            Lent::Own(buffer, None) if is_kept => self.spare_buffers.push(buffer),
+            _ => {}
         }
     }
 

@@ -59,9 +59,21 @@ impl Shard {
     /// Using a range that wasn't fetched works, too, but blocks until it is read, and may exceed the reservation.
     pub fn fetch_range(&mut self, table: TableId, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Result<Residency, NoRoom> {
         self.take_block_reads();
+        self.fetch_range_start(table, from, to, &mut { usize::MAX })
+    }
+
+    /// Like [`fetch_range`](Self::fetch_range), for about the first `bytes` of the range, resident or not. Subtracts their size from
+    /// `bytes`, so that many ranges can share a limit.
+    pub fn fetch_range_start(
+        &mut self,
+        table: TableId,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        bytes: &mut usize,
+    ) -> Result<Residency, NoRoom> {
         let Some(store) = self.store.clone() else { return Ok(Residency::Resident) };
         let Some(ordered) = self.ordered.get(&table) else { return Ok(Residency::Resident) };
-        let evicted = ordered.evicted_in(from, to, FETCH_BATCH_BLOCKS);
+        let evicted = ordered.evicted_in(from, to, FETCH_BATCH_BLOCKS, bytes);
         if evicted.is_empty() {
             return Ok(Residency::Resident);
         }
@@ -77,13 +89,15 @@ impl Shard {
         let (mut pending, mut bytes_needed) = (0, 0);
         for block in evicted {
             bytes_needed = bytes_needed.max(2 * block.location.bytes());
-            if is_coming(&self.blocks, &block) || self.read_block(&store, table, block, false) {
+            // A device whose queue is full would block. The caller asks again.
+            let is_full = store.lock().free_part_reads() == 0;
+            if is_full || is_coming(&self.blocks, &block) || self.read_block(&store, table, block, false) {
                 pending += 1;
             } else {
                 break;
             }
         }
-        if pending > 0 {
+        if pending > 0 || self.is_device_busy() {
             return Ok(Residency::Pending(pending));
         }
         Err(self.shortfall_of(self.fetched_limit(), bytes_needed).map_or(NoRoom::Busy { bytes_needed }, NoRoom::BudgetTooSmall))

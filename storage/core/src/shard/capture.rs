@@ -24,8 +24,8 @@ use crate::point::{Captured, PointTable};
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// Skipping a chunk counts as this many bytes of a slice.
 const VISIT_COST_BYTES: usize = 64;
-/// Blocks whose memory a capture keeps for reuse.
-const POOLED_MAX: usize = 16;
+/// Blocks whose memory a capture keeps for reuse: as many as may be on their way to the writer.
+const POOLED_MAX: usize = 64;
 
 /// A piece of a captured shard, for [`CheckpointWriter::push`](crate::CheckpointWriter::push).
 #[derive(Clone, Debug, PartialEq, Eq)]

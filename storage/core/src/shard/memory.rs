@@ -69,6 +69,8 @@ const ADMITTED_PARTS: usize = 13;
 const BUDGET_PARTS: usize = 16;
 /// Pages of dropped tables that a turn frees while memory is short.
 const RECLAIMED_PAGES: usize = 32;
+/// This much is written at once even if less is missing, unless the budget is small.
+const LONG_WRITE_BYTES: usize = 2 << 20;
 /// Turns in which nothing is freed or written, before [`Shard::make_room`] gives up.
 const IDLE_TURNS_MAX: usize = 1000;
 
@@ -195,6 +197,8 @@ impl Shard {
             table.sweep(SWEEP_RECORDS_PER_TURN);
         }
         let Some(store) = self.store.clone() else { return Ok(()) };
+        // A scan may have been finished or abandoned through its table.
+        self.scans.retain(|id, _| self.point.get(id).is_some_and(PointTable::is_scanned));
         self.limit_pages();
         self.take_block_reads();
         let target = self.pressure.reduced(self.admitted_bytes() / 4 * 3);
@@ -217,8 +221,9 @@ impl Shard {
         let before = self.store_counts().bytes_written;
         let mut freed = self.evict(wanted);
         if freed < wanted {
-            // Twice the missing bytes, so that the next call needn't wait.
-            self.write_out(2 * (wanted - freed), kept_mutable);
+            // Twice the missing bytes, so that the next call needn't wait. Short writes cost more per byte.
+            let least = (self.options.budget_bytes / 64).min(LONG_WRITE_BYTES);
+            self.write_out(least.max(2 * (wanted - freed)), kept_mutable);
             // A write that completed at once may be evicted at once.
             if let Some(store) = self.store.clone() {
                 // The error stays in the page store.

@@ -1,6 +1,7 @@
 //! The state of one core: tables with small integer ids and one memory budget. With a device, state may exceed that budget.
 
 mod blocks;
+mod cached_reads;
 mod capture;
 mod checkpoint;
 mod compact;
@@ -9,6 +10,7 @@ mod memory;
 mod pending;
 mod record_reads;
 mod restore;
+mod scan;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use crate::device::{Device, DeviceOp, Done};
 use crate::directory_kind::foreign_file;
 use crate::memory::Account;
 use crate::ordered::OrderedTable;
-use crate::page_store::{PageStore, StoreCounts, StoreError, StoreHandle, StoreOptions};
+use crate::page_store::{PageStore, ReadAhead, StoreCounts, StoreError, StoreHandle, StoreOptions};
 use crate::point::{ExpiringTable, PointTable, STAMP_BYTES, TableLayout, TimeToLive};
 use crate::pressure::PressureGauge;
 use blocks::BlockTraffic;
@@ -58,6 +60,8 @@ pub struct Shard {
     keeps_tombstones: bool,
     pending: Pending,
     blocks: BlockTraffic,
+    /// The reads of unfinished [`scan_keys`](Self::scan_keys).
+    scans: HashMap<TableId, ReadAhead>,
     compaction: Option<Compaction>,
     durable: Option<Durable>,
     captures: RecordCaptures,
@@ -104,6 +108,7 @@ impl Shard {
             ordered: HashMap::new(),
             pending: Pending::new(Account::new(Arc::clone(&used_bytes))),
             blocks: BlockTraffic::default(),
+            scans: HashMap::new(),
             used_bytes,
             store: None,
             keeps_tombstones: false,
@@ -148,6 +153,13 @@ impl Shard {
     #[must_use]
     pub fn has_device(&self) -> bool {
         self.store.is_some()
+    }
+
+    /// Whether any part of a table is only on the device.
+    #[must_use]
+    pub fn has_evicted(&self, table: TableId) -> bool {
+        self.point.get(&table).is_some_and(PointTable::has_evicted_pages)
+            || self.ordered.get(&table).is_some_and(|table| table.evicted_blocks() > 0)
     }
 
     /// The smallest budget for a shard with a device and this layout: some pages, which get smaller with the budget, down to 4
@@ -367,6 +379,7 @@ impl Shard {
             self.retired.push_back(table);
         }
         self.ordered.remove(&id);
+        self.scans.remove(&id);
     }
 
     /// Frees up to `pages` pages (of 2 MiB by default) of dropped tables. Returns whether there are more.

@@ -272,14 +272,14 @@ impl Shard {
         let room = self.point(table, value_width).room_for_entries(keys);
         match self.request(table, value_width, keys, room) {
             // A caller that went on would read a whole page for each key, and hold all these pages at once.
-            Err(NoRoom::Busy { .. }) if room <= self.options.budget_bytes / 8 && self.is_device_busy() => {
+            Err(NoRoom::Busy { .. }) if room <= self.options.budget_bytes / 4 && self.is_device_busy() => {
                 Ok(Residency::Pending(self.pending.waiting))
             }
             residency => residency,
         }
     }
 
-    fn is_device_busy(&self) -> bool {
+    pub(super) fn is_device_busy(&self) -> bool {
         !self.pending.wanted.is_empty() || self.store.as_ref().is_some_and(|store| store.lock().is_busy())
     }
 
@@ -296,6 +296,12 @@ impl Shard {
             return Ok(Residency::Pending(self.pending.waiting));
         }
         self.pending.requested = None;
+        // Keys that wait already would only miss the cache again.
+        let is_queued =
+            !self.pending.queues.is_empty() && keys.hashes.iter().any(|hash| self.pending.queues.contains_key(&(table, *hash)));
+        if !is_queued && self.fetch_cached(table, keys.hashes, room) {
+            return Ok(Residency::Resident);
+        }
         let mut pending = 0;
         for (i, hash) in keys.hashes.iter().enumerate() {
             let id = (table, *hash);

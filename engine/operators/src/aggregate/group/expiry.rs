@@ -34,7 +34,8 @@ impl Forget for GroupAggregate {
                 batch_of(&self.schema, take_arrays(&columns, &emitted, None).map_err(Diagnostic::internal)?, emitted.len())?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::Ones(emitted.len()).negated()));
         }
-        self.finish_epoch(cx.shard);
+        self.remove_dead(cx.shard);
+        self.aggregates.release(cx.shard);
         Ok(())
     }
 }

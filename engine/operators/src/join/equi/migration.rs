@@ -35,7 +35,8 @@ impl StoredState for EquiJoin {
         let times = if self.windows.is_some() { from.saved.len() } else { self.saved_sides().min(from.saved.len()) };
         to.merge_saved(&from.saved[..times], latest_time);
         Withheld::redistribute(from.saved, times, to);
-        to.deal_all(from.shard, &self.tables)
+        self.sides.iter_mut().try_for_each(|side| side.deal(from.shard, to))?;
+        to.deal_others(from.shard, &self.tables, &self.sides.each_ref().map(|side| side.rows.id()))
     }
 
     fn fit(&self, old: &dyn Operator, edit: &InputEdit) -> Fit {
@@ -56,6 +57,7 @@ impl StoredState for EquiJoin {
             let (side, were_stamped) = (&mut self.sides[at], old.sides[at].stamps_rows());
             // A side whose rows only have to exist counts as one match, however many copies it has.
             let counts_once = !old.plan.counts_matches(at) && self.plan.is_existence_only(1 - at);
+            side.texts.open(to.shard)?;
             side.take_over_clock(&old.sides[at]);
             old.sides[at].scan(at, old.heads, from.shard, |_, mut rows| {
                 if counts_once {

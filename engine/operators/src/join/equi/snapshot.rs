@@ -53,6 +53,7 @@ impl EquiJoin {
 
     fn emit_pairs(&mut self, shard: &mut Shard, emit: &mut Emit<'_>) -> Result<()> {
         let ([left, right], plan) = (&mut self.sides, &self.plan);
+        right.texts.open(shard)?;
         left.scan(0, self.heads, shard, |shard, stored| {
             let (weights, mut delta) = (stored.weights(), Delta::default());
             (delta.row_keys, delta.rows) = (stored.keys, stored.rows);

@@ -11,7 +11,7 @@ use crate::state::reshape::{Reshape, passing};
 use crate::state::row_table::{Counts, Head, Key, Placement};
 use crate::state::scan::{make_room_if_full, scan_point};
 use crate::state::shown::named;
-use crate::state::{ColumnMap, Rows};
+use crate::state::{ColumnMap, Redistribution, Rows};
 use crate::{SLICE_BYTES, SLICE_ROWS};
 
 const STAMP_BYTES: usize = 8;
@@ -58,10 +58,11 @@ impl Side {
         shard: &mut Shard,
         mut visit: impl FnMut(&mut Shard, StoredRows) -> Result<()>,
     ) -> Result<()> {
-        let Self { rows, codec, format, .. } = self;
+        self.texts.open(shard)?;
+        let Self { rows, codec, texts, .. } = self;
         let mut flush = |shard: &mut Shard, mut slice: StoredRows| {
             slice.key_columns = codec.decode((0..slice.counts.len()).map(|row| slice.keys.key(row)))?;
-            slice.value_columns = format.decode_columns(slice.rows.iter())?;
+            slice.value_columns = texts.decode_columns(slice.rows.iter())?;
             visit(shard, slice)
         };
         let (layout, mut slice) = (rows.layout(), StoredRows::default());
@@ -92,6 +93,18 @@ impl Side {
         if slice.counts.is_empty() { Ok(()) } else { flush(shard, slice) }
     }
 
+    /// Deals out its rows, with their texts.
+    pub(in crate::join) fn deal(&mut self, from: &mut Shard, to: &mut Redistribution<'_>) -> Result<()> {
+        let layout = self.rows.layout();
+        self.texts.deal(self.rows.id(), from, to, |chunk, translate, out| {
+            for row in layout.rows(chunk) {
+                translate(row.bytes, &mut self.name)?;
+                layout.push(out, &self.name, row.counts);
+            }
+            Ok(())
+        })
+    }
+
     /// Stores rows of the side's predecessor, which had stamped them if `were_stamped`.
     pub(in crate::join) fn put_converted(
         &mut self,
@@ -103,7 +116,7 @@ impl Side {
     ) -> Result<()> {
         let count = stored.counts.len();
         let batch = reshape.apply(&[stored.key_columns.as_slice(), &stored.value_columns].concat(), count)?;
-        self.format.encode(&batch, &mut self.unstamped)?;
+        self.texts.encode(&batch, shard, &mut self.unstamped)?;
         let passes = map.filter.as_ref().map(|filter| passing(filter, batch)).transpose()?;
         let kept: Vec<usize> = (0..count).filter(|row| passes.as_ref().is_none_or(|passes| passes[*row])).collect();
         let mut rows = Rows::default();

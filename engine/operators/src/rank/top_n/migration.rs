@@ -8,7 +8,7 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::rank::counted::{CountedRow, CountedRows};
 use crate::rank::ranking::Ranking;
-use crate::rank::{RankFunction, Ranks, Ties};
+use crate::rank::{RankFunction, Ranks, Ties, batch_of};
 use crate::state::edit::{Verdict, accepted, downcast_mut, require};
 use crate::state::redistribution::latest_time;
 use crate::state::reshape::Reshape;
@@ -41,10 +41,10 @@ impl TopN {
     fn load_converted(&mut self, mut rows: Vec<CountedRow<'_>>) -> Result<()> {
         let is_by_row = self.plan.ties == Ties::ByRow;
         if is_by_row && self.plan.ranks.function != RankFunction::RowNumber {
-            rows.sort_by(|a, b| key_order::compare(a.order, b.order).then_with(|| a.row.cmp(b.row)));
+            rows.sort_by(|a, b| key_order::compare(a.order, b.order).then_with(|| self.texts.compare(a.row, b.row)));
         }
         self.ranking.load(&[])?;
-        for same in rows.chunk_by(|a, b| is_by_row && a.row == b.row) {
+        for same in rows.chunk_by(|a, b| is_by_row && self.texts.compare(a.row, b.row).is_eq()) {
             let entry = self.ranking.entry(same[0].order, same[0].row, same.iter().map(|row| row.count).sum());
             self.ranking.entries.push(entry);
         }
@@ -76,7 +76,10 @@ impl TopN {
 impl StoredState for TopN {
     fn redistribute(&mut self, from: StatePart<'_>, to: &mut Redistribution<'_>) -> Result<()> {
         to.merge_saved(from.saved, latest_time);
-        to.deal_all(from.shard, &self.tables)
+        self.texts.deal(self.best, from.shard, to, |record, translate, out| {
+            Ranking::rewrite(record, translate, &mut self.record, out)
+        })?;
+        to.deal_others(from.shard, &self.tables, &[self.best])
     }
 
     fn fit(&self, old: &dyn Operator, edit: &InputEdit) -> Fit {
@@ -86,6 +89,8 @@ impl StoredState for TopN {
     fn convert(&mut self, old: &mut dyn Operator, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
         let old = downcast_mut::<Self>(old)?;
         let reshape = accepted(self.reshape(old, edit))?;
+        old.texts.open(from.shard)?;
+        self.texts.open(to.shard)?;
         scan_point(from.shard, old.best, |from, records| {
             // All rows of the slice are rewritten together, and then dealt back to their partitions.
             let (mut rows, mut counts) = (Rows::default(), Vec::new());
@@ -93,12 +98,14 @@ impl StoredState for TopN {
             for (_, _, record) in records.iter() {
                 old.ranking.load(record)?;
                 for entry in &old.ranking.entries {
-                    rows.push(old.ranking.row(entry));
+                    old.texts.expand(old.ranking.row(entry), &mut rows)?;
                     counts.push(entry.count);
                 }
                 ends.push((counts.len(), old.ranking.has_reserve));
             }
-            self.partitions.encode(&reshape.rewrite(rows.iter(), &mut self.encoded)?)?;
+            let batch = reshape.rewrite(rows.iter(), &mut self.encoded)?;
+            self.partitions.encode(&batch)?;
+            self.texts.encode(&batch, to.shard, &mut self.encoded)?;
             let (orders, rows) = (std::mem::take(&mut self.partitions.orders), std::mem::take(&mut self.encoded));
             let mut start = 0;
             for ((hash, key, _), (end, has_reserve)) in records.iter().zip(ends) {
@@ -128,6 +135,7 @@ impl StoredState for TopN {
     }
 
     fn snapshot(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(DeltaBatch) -> Result<()>) -> Result<()> {
+        self.texts.open(shard)?;
         let mut out = Output::default();
         scan_point(shard, self.best, |_, records| {
             for (_, _, record) in records.iter() {
@@ -147,9 +155,11 @@ impl StoredState for TopN {
     }
 
     fn stored_rows(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(&str, RecordBatch) -> Result<()>) -> Result<bool> {
+        self.texts.open(shard)?;
         let mut show = |part: &str, rows: &[CountedRow<'_>]| {
             let weights = Weights::from_vec(rows.iter().map(|row| row.count as i64).collect());
-            let batch = DeltaBatch::new(self.format.decode(rows.iter().map(|row| row.row))?, weights);
+            let columns = self.texts.decode_columns(rows.iter().map(|row| row.row))?;
+            let batch = DeltaBatch::new(batch_of(&self.plan.by.input, columns, rows.len())?, weights);
             emit(part, shown(&batch, &self.plan.by.keys)?)
         };
         let (mut ranking, mut reserved) = (Ranking::new(self.plan.ranks), CountedRows::default());

@@ -12,7 +12,9 @@ use arrow::datatypes::{
     ArrowNativeType, BinaryType, ByteArrayType, DataType, FieldRef, Fields, LargeBinaryType, LargeUtf8Type, Utf8Type,
 };
 
+use super::dictionary::{FIRST_REFERENCE, referenced};
 use crate::error::{Code, Diagnostic, Result};
+use crate::state::Rows;
 use crate::state::varint::{self, take_varint, unzigzag};
 
 #[cold]
@@ -51,33 +53,33 @@ impl Nulls {
     }
 }
 
-pub(super) fn columns(fields: &Fields, rows: &mut [&[u8]]) -> Result<Vec<ArrayRef>> {
-    fields.iter().map(|field| column(field.data_type(), rows)).collect()
+pub(super) fn columns(fields: &Fields, rows: &mut [&[u8]], texts: &Rows) -> Result<Vec<ArrayRef>> {
+    fields.iter().map(|field| column(field.data_type(), rows, texts)).collect()
 }
 
-fn column(data_type: &DataType, rows: &mut [&[u8]]) -> Result<ArrayRef> {
+fn column(data_type: &DataType, rows: &mut [&[u8]], texts: &Rows) -> Result<ArrayRef> {
     let nulls = &mut Nulls { rows: rows.len(), valid: None };
     // Arrow's messages may quote values.
     let converted = |plain: ArrayRef| cast(&plain, data_type).map_err(|_| damaged());
     match data_type {
         DataType::Null => Ok(Arc::new(NullArray::new(heads(rows, nulls, |_| false)?.len()))),
         DataType::Boolean => Ok(Arc::new(BooleanArray::new(heads(rows, nulls, |head| head != 0)?.into(), nulls.finish()))),
-        DataType::Utf8 => strings::<Utf8Type>(rows, nulls),
-        DataType::LargeUtf8 => strings::<LargeUtf8Type>(rows, nulls),
-        DataType::Binary => strings::<BinaryType>(rows, nulls),
-        DataType::LargeBinary => strings::<LargeBinaryType>(rows, nulls),
+        DataType::Utf8 => strings::<Utf8Type>(rows, nulls, texts),
+        DataType::LargeUtf8 => strings::<LargeUtf8Type>(rows, nulls, texts),
+        DataType::Binary => strings::<BinaryType>(rows, nulls, texts),
+        DataType::LargeBinary => strings::<LargeBinaryType>(rows, nulls, texts),
         // UTF-8 is checked for the whole buffer at once, which the views then share.
-        DataType::Utf8View => converted(strings::<LargeUtf8Type>(rows, nulls)?),
-        DataType::BinaryView | DataType::FixedSizeBinary(_) => converted(strings::<LargeBinaryType>(rows, nulls)?),
-        DataType::Dictionary(_, values) => converted(column(values, rows)?),
+        DataType::Utf8View => converted(strings::<LargeUtf8Type>(rows, nulls, texts)?),
+        DataType::BinaryView | DataType::FixedSizeBinary(_) => converted(strings::<LargeBinaryType>(rows, nulls, texts)?),
+        DataType::Dictionary(_, values) => converted(column(values, rows, texts)?),
         DataType::Struct(fields) => {
             let of_null = vec![varint::NULL; fields.len()];
-            let columns = columns(fields, &mut bodies(rows, nulls, &of_null)?)?;
+            let columns = columns(fields, &mut bodies(rows, nulls, &of_null, texts)?, texts)?;
             let array = StructArray::try_new_with_length(fields.clone(), columns, nulls.finish(), rows.len());
             Ok(Arc::new(array.map_err(|_| damaged())?))
         }
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) | DataType::Map(item, _) => {
-            lists(data_type, item, rows, nulls)
+            lists(data_type, item, rows, nulls, texts)
         }
         _ => numbers(data_type, rows, nulls),
     }
@@ -93,10 +95,15 @@ fn heads<T: Copy + Default>(rows: &mut [&[u8]], nulls: &mut Nulls, value: impl F
 }
 
 /// The bytes of length-prefixed values.
-fn bodies<'b, 'r: 'b>(rows: &mut [&'r [u8]], nulls: &mut Nulls, of_null: &'b [u8]) -> Result<Vec<&'b [u8]>> {
+fn bodies<'b, 'r: 'b>(rows: &mut [&'r [u8]], nulls: &mut Nulls, of_null: &'b [u8], texts: &'b Rows) -> Result<Vec<&'b [u8]>> {
     let mut bodies = Vec::with_capacity(rows.len());
     for (row, bytes) in rows.iter_mut().enumerate() {
         bodies.push(match nulls.head(row, bytes)? {
+            Some(head @ FIRST_REFERENCE..) => {
+                let mut text = referenced(texts, head).ok_or_else(damaged)?;
+                take_varint(&mut text).ok_or_else(damaged)?;
+                text
+            }
             Some(length) => bytes.split_off(..length as usize).ok_or_else(damaged)?,
             None => of_null,
         });
@@ -111,8 +118,8 @@ fn offsets<O: OffsetSizeTrait>(lengths: impl Iterator<Item = usize> + Clone) -> 
     Ok(OffsetBuffer::from_lengths(lengths))
 }
 
-fn strings<T: ByteArrayType>(rows: &mut [&[u8]], nulls: &mut Nulls) -> Result<ArrayRef> {
-    let bodies = bodies(rows, nulls, &[])?;
+fn strings<T: ByteArrayType>(rows: &mut [&[u8]], nulls: &mut Nulls, texts: &Rows) -> Result<ArrayRef> {
+    let bodies = bodies(rows, nulls, &[], texts)?;
     let offsets = offsets(bodies.iter().map(|body| body.len()))?;
     let array = GenericByteArray::<T>::try_new(offsets, Buffer::from_vec(bodies.concat()), nulls.finish());
     Ok(Arc::new(array.map_err(|_| damaged())?))
@@ -153,16 +160,16 @@ pub(super) fn skip(data_type: &DataType, bytes: &mut &[u8]) -> Option<()> {
     let Some(head) = varint::read(bytes)? else { return Some(()) };
     match data_type.primitive_width() {
         Some(width) => (1..width / 8).try_for_each(|_| take_varint(bytes).map(drop)),
-        None if *data_type == DataType::Boolean => Some(()),
+        None if *data_type == DataType::Boolean || head >= FIRST_REFERENCE => Some(()),
         None => bytes.split_off(..head as usize).map(drop),
     }
 }
 
-fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut Nulls) -> Result<ArrayRef> {
+fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut Nulls, texts: &Rows) -> Result<ArrayRef> {
     // A NULL fixed-size list still has its elements.
     let of_null = vec![varint::NULL; if let DataType::FixedSizeList(_, size) = data_type { *size as usize } else { 0 }];
     let (mut elements, mut lengths) = (Vec::new(), Vec::with_capacity(rows.len()));
-    for mut body in bodies(rows, nulls, &of_null)? {
+    for mut body in bodies(rows, nulls, &of_null, texts)? {
         let before = elements.len();
         while !body.is_empty() {
             elements.push(body);
@@ -170,7 +177,7 @@ fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut 
         }
         lengths.push(elements.len() - before);
     }
-    let values = column(item.data_type(), &mut elements)?;
+    let values = column(item.data_type(), &mut elements, texts)?;
     let (item, lengths, nulls) = (item.clone(), lengths.iter().copied(), nulls.finish());
     let array = match data_type {
         DataType::FixedSizeList(_, size) => {

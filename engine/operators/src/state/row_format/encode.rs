@@ -16,9 +16,11 @@ const INLINE_BYTES_MAX: usize = 12;
 const SPARE_BYTES: usize = 16;
 
 /// A column, reduced to what its bytes depend on.
-struct Column {
+pub(super) struct Column {
     nulls: Option<NullBuffer>,
     values: Values,
+    /// For each row, the varint that replaces its text, or 0. Empty if there are none.
+    pub(super) references: Vec<u64>,
 }
 
 enum Values {
@@ -33,22 +35,26 @@ enum Values {
 
 pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<()> {
     let columns = arrays.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
+    write_rows(&columns, count, out);
+    Ok(())
+}
+
+pub(super) fn write_rows(columns: &[Column], count: usize, out: &mut Rows) {
     out.ends.clear();
     out.ends.resize(count, 0);
     let room = columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES;
     out.bytes.resize(room.max(out.bytes.len()), 0);
     let (bytes, mut at) = (out.bytes.as_mut_slice(), 0);
     for (row, end) in out.ends.iter_mut().enumerate() {
-        for column in &columns {
+        for column in columns {
             column.write(row, bytes, &mut at);
         }
         *end = at;
     }
-    Ok(())
 }
 
 impl Column {
-    fn new(array: &ArrayRef) -> Result<Self> {
+    pub(super) fn new(array: &ArrayRef) -> Result<Self> {
         let values = match array.data_type() {
             DataType::Dictionary(_, values) => return Self::new(&cast(array, values).map_err(Diagnostic::internal)?),
             DataType::FixedSizeBinary(_) => {
@@ -75,12 +81,23 @@ impl Column {
             }
             _ => numbers(array)?,
         };
-        Ok(Self { nulls: array.logical_nulls().filter(|nulls| nulls.null_count() > 0), values })
+        Ok(Self { nulls: array.logical_nulls().filter(|nulls| nulls.null_count() > 0), values, references: Vec::new() })
     }
 
     #[inline(always)]
     fn is_null(&self, row: usize) -> bool {
         self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
+    }
+
+    /// The text of a row of a string column. Empty for NULL, and for a text that fits in its view.
+    #[inline]
+    pub(super) fn text(&self, row: usize) -> &[u8] {
+        match &self.values {
+            _ if self.is_null(row) => &[],
+            Values::Bytes(bytes, offsets) => &bytes.as_slice()[offsets[row]..offsets[row + 1]],
+            Values::Views(views) if views.views()[row] as u32 as usize > INLINE_BYTES_MAX => long_text(views, views.views()[row]),
+            _ => &[],
+        }
     }
 
     /// An upper bound on the encoded size of its `count` values.
@@ -114,6 +131,9 @@ impl Column {
                     varint::write(out, at, *number);
                 }
                 return;
+            }
+            _ if self.references.get(row).is_some_and(|reference| *reference != 0) => {
+                return varint::write(out, at, self.references[row]);
             }
             Values::Bytes(bytes, offsets) => &bytes.as_slice()[offsets[row]..offsets[row + 1]],
             Values::Views(views) => {

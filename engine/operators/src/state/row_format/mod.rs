@@ -8,12 +8,14 @@
 //! | REAL, DOUBLE | its bits, the bytes reversed, so that round numbers are short | |
 //! | DECIMAL, INTERVAL | its lowest 64 bits, in zigzag | a varint for each further 64, 0 where they only repeat the sign |
 //! | strings, binaries | the length | the bytes |
+//! | a string in its operator's `Dictionary` | 2³² + its number | |
 //! | ROW | the length | its fields |
 //! | ARRAY, MAP | the length | its elements |
 //!
-//! A dictionary is written as its values, and Arrow's three string layouts are encoded identically.
+//! An Arrow dictionary is written as its values, and Arrow's three string layouts are encoded identically.
 
 mod decode;
+mod dictionary;
 mod encode;
 
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, SchemaRef};
 
+pub(crate) use self::dictionary::Dictionary;
 use super::{Rows, varint};
 use crate::error::{Code, Diagnostic, Result};
 
@@ -73,7 +76,7 @@ impl RowFormat {
     pub fn decode<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<RecordBatch> {
         let mut rows: Vec<&[u8]> = rows.into_iter().collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        let columns = decode::columns(self.schema.fields(), &mut rows)?;
+        let columns = decode::columns(self.schema.fields(), &mut rows, &Rows::default())?;
         RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)
     }
 
@@ -86,7 +89,7 @@ impl RowFormat {
 
     /// Like `decode`, but returns columns, which may have NULLs where the schema has none.
     pub fn decode_columns<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<Vec<ArrayRef>> {
-        decode::columns(self.schema.fields(), &mut rows.into_iter().collect::<Vec<_>>())
+        decode::columns(self.schema.fields(), &mut rows.into_iter().collect::<Vec<_>>(), &Rows::default())
     }
 }
 
