@@ -32,6 +32,22 @@ fn layouts() -> [TableLayout; 3] {
 }
 
 #[test]
+fn room_is_made_in_a_shard_that_was_filled_to_just_below_its_budget() {
+    let (options, device) = (ShardOptions { budget_bytes: 4 << 20 }, Box::new(SimDevice::new(1)));
+    let (mut shard, mut key) = (Shard::with_device(options, TableLayout::for_device(), device, store()).unwrap(), 0_u64);
+    while shard.used_bytes() + (64 << 10) < shard.budget_bytes() {
+        shard.point(POINT, 0).put(mix(key), &key.to_le_bytes(), &[7; 1500]);
+        key += 1;
+        // The first pages are small enough to be copied.
+        if key <= 5000 && key.is_multiple_of(50) {
+            shard.make_room().unwrap();
+        }
+    }
+    shard.make_room().unwrap();
+    assert!(shard.used_bytes() <= shard.budget_bytes() / 16 * 15);
+}
+
+#[test]
 fn a_budget_below_the_least_is_refused_and_the_error_tells_the_least() {
     for layout in layouts() {
         let least = Shard::least_budget_bytes(&layout);

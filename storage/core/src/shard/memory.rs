@@ -119,6 +119,9 @@ impl Shard {
             if used_bytes < least_bytes {
                 (least_bytes, since, idle_turns) = (used_bytes, Instant::now(), 0);
             }
+            if idle_turns > 0 && used_bytes > self.removal_limit_bytes() {
+                self.write_beyond_budget();
+            }
             let mut store = store.lock();
             if store.is_busy() {
                 store.check_device_timeout(since)?;
@@ -132,6 +135,14 @@ impl Shard {
                 return Err(BudgetShortfall { budget_bytes, admitted_bytes, index_bytes, places_bytes, bytes_needed: 0 }.into());
             }
         }
+    }
+
+    /// Unreserved calls may stop just short of the budget, where no page has room for its copy.
+    fn write_beyond_budget(&mut self) {
+        let budget_bytes = self.options.budget_bytes;
+        self.options.budget_bytes += budget_bytes / BUDGET_PARTS;
+        self.write_out(1, 0);
+        self.options.budget_bytes = budget_bytes;
     }
 
     pub(super) fn reserve_room(&mut self, Room { bytes, limit_bytes }: Room) -> Result<(), NoRoom> {
