@@ -7,7 +7,6 @@
 use tiderace_storage::{Entry, Shard, TableId};
 
 use super::ExpiryPlan;
-use crate::OpCx;
 use crate::aggregate::migrate::Recode;
 use crate::error::Result;
 use crate::key::Keys;
@@ -15,6 +14,7 @@ use crate::rank::{damaged, take_i64};
 use crate::state::scan::scan_point;
 use crate::state::{Due, Tables, Timers, make_room};
 use crate::time_join::step_rows;
+use crate::{OpCx, Progress};
 
 const TIME_BYTES: usize = 8;
 /// The time of a key that was stored before it had a time to live. The first mark replaces it.
@@ -31,6 +31,8 @@ pub(super) struct IdleKeys {
     timers: Timers,
     entries: Vec<Entry>,
     due: Due,
+    /// Whether the records of `due` are being loaded.
+    is_loading: bool,
 }
 
 impl IdleKeys {
@@ -43,6 +45,7 @@ impl IdleKeys {
             timers: tables.timers("expiry of keys", 1),
             entries: Vec::new(),
             due: Due::default(),
+            is_loading: false,
         }
     }
 
@@ -63,12 +66,21 @@ impl IdleKeys {
         }
     }
 
-    /// Fills `expired` with some expired keys, possibly none. Returns whether any timer was due.
-    pub(super) fn take(&mut self, now_us: i64, cx: &mut OpCx<'_>, expired: &mut Keys) -> Result<bool> {
+    /// Fills `expired` with some expired keys, possibly none. Returns `Done` if no timer was due.
+    pub(super) fn take(&mut self, now_us: i64, cx: &mut OpCx<'_>, expired: &mut Keys) -> Result<Progress> {
         let now_us = now_us.saturating_sub(self.skipped_us);
         let (through_us, most) = (now_us.saturating_sub(self.ttl_us), step_rows(cx).min(KEYS_MAX));
-        self.timers.take_due(cx.shard, through_us, most, &mut self.due);
         expired.clear();
+        if !self.is_loading {
+            if !self.timers.load_due(cx, through_us, most) {
+                return Ok(Progress::Waiting);
+            }
+            self.timers.take_due(cx.shard, through_us, most, &mut self.due);
+        }
+        self.is_loading = !self.due.is_empty() && !self.fetch(&self.due.keys, cx);
+        if self.is_loading {
+            return Ok(Progress::Waiting);
+        }
         for (at, hash) in self.due.keys.hashes.iter().enumerate() {
             let (table, key) = (cx.shard.point(self.times, TIME_BYTES), self.due.keys.key(at));
             let last_us = take_i64(&mut table.get(*hash, key).ok_or_else(damaged)?)?;
@@ -82,7 +94,7 @@ impl IdleKeys {
                 self.timers.set(cx.shard, last_us, *hash, key, &[]);
             }
         }
-        Ok(!self.due.is_empty())
+        Ok(if self.due.is_empty() { Progress::Done } else { Progress::More })
     }
 
     /// Starts the time to live of each key of `table` at the next mark.

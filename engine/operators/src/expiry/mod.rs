@@ -29,6 +29,11 @@ pub trait Forget {
     /// Called once, after [`Operator::open`], if keys may have been forgotten in an earlier run.
     fn clean_up(&mut self, _shard: &mut Shard) {}
 
+    /// Requests the state that [`forget`](Self::forget) reads; returns `false` while it is loading, so call again.
+    fn load_expired(&mut self, _keys: &Keys, _cx: &mut OpCx<'_>) -> Result<bool> {
+        Ok(true)
+    }
+
     /// Forgets `keys`, between two epochs, and emits the retractions of those results that may change.
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()>;
 }
@@ -103,18 +108,25 @@ impl Expiring {
             Stage::Ending | Stage::Searching => {
                 if self.emptied == self.keys.hashes.len() {
                     self.emptied = 0;
-                    if !self.idle.take(mark.time_us, cx, &mut self.keys)? {
+                    let progress = self.idle.take(mark.time_us, cx, &mut self.keys)?;
+                    if progress == Progress::Done {
                         self.stage = Stage::Ending;
-                        return Ok(Progress::Done);
+                    }
+                    if progress != Progress::More {
+                        return Ok(progress);
                     }
                 }
                 let next = if let Some(rows) = &mut self.rows {
                     rows.take(&self.keys, &mut self.emptied, cx.shard)?.map_or(Stage::Searching, Stage::Deleting)
                 } else {
-                    self.emptied = self.keys.hashes.len();
-                    if self.emptied > 0 {
-                        self.operator.forgetting().ok_or_else(cannot_forget)?.forget(&self.keys, cx, out)?;
+                    if !self.keys.hashes.is_empty() {
+                        let operator = self.operator.forgetting().ok_or_else(cannot_forget)?;
+                        if !operator.load_expired(&self.keys, cx)? {
+                            return Ok(Progress::Waiting);
+                        }
+                        operator.forget(&self.keys, cx, out)?;
                     }
+                    self.emptied = self.keys.hashes.len();
                     Stage::Searching
                 };
                 (Progress::Done, next)
@@ -237,6 +249,14 @@ impl Operator for Expiring {
 
     fn is_woken(&self) -> bool {
         self.operator.is_woken()
+    }
+
+    fn looked_up_index(&self) -> Option<(NodeId, bool)> {
+        self.operator.looked_up_index()
+    }
+
+    fn defers_changes(&self) -> bool {
+        self.operator.defers_changes()
     }
 
     fn input_digest(&self) -> Result<std::task::Poll<Option<u64>>> {

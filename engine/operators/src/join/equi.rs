@@ -209,7 +209,8 @@ impl EquiJoin {
         }
         let side = &mut self.sides[self.delta.side];
         side.chunks_of(&self.delta, &mut self.names);
-        if !cx.fetch(side.rows.id(), 0, &self.names.as_batch()) {
+        let has_timers = self.windows.as_mut().is_none_or(|windows| windows.load(&self.delta, cx));
+        if !cx.fetch(side.rows.id(), 0, &self.names.as_batch()) || !has_timers {
             return false;
         }
         if side.appends() {

@@ -13,7 +13,9 @@ use super::plan::{JoinPlan, JoinWindow};
 use super::side::{HEADS_BYTES, Side, read_heads};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
+use crate::key::Keys;
 use crate::state::late_start::LateStart;
+use crate::state::loading::Loader;
 use crate::state::row_table::{Head, Key, LAYOUT_VERSION};
 use crate::state::{Due, Rows, Tables, Timers, hash_of_part};
 use crate::{EpochMark, OpCx, Output, PORT_LATE, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
@@ -84,6 +86,31 @@ impl Windows {
         }
     }
 
+    /// Loads the chunks that are removed next, and returns how many may be removed; `None` while the device reads them.
+    fn load_chunks(&self, sides: &mut [Side; 2], cx: &mut OpCx<'_>) -> Option<usize> {
+        let most = step_rows(cx);
+        let Some(mut loader) = Loader::new(cx) else { return Some(usize::MAX) };
+        let (table, mut names) = (&*loader.cx.shard.point(self.heads, HEADS_BYTES), [Keys::default(), Keys::default()]);
+        let chunks = (self.closed..self.closing.len()).flat_map(|at| {
+            let key = Key::of(&self.closing.keys, at);
+            let heads = self.rest.filter(|_| at == self.closed).unwrap_or_else(|| read_heads(table.get(key.hash, key.bytes)));
+            (0..2).flat_map(move |side| (0..heads[side].chunks).rev().map(move |chunk| (side, key, chunk)))
+        });
+        chunks.take(most).for_each(|(side, key, chunk)| sides[side].rows.push_name(key, chunk, &mut names[side]));
+        sides.iter().zip(&names).for_each(|(side, names)| loader.records((side.rows.id(), 0), names));
+        loader.is_ready().then_some(most)
+    }
+
+    /// Requests the places where [`open`](Self::open) registers keys; `false` while the device reads them.
+    pub(super) fn load(&mut self, delta: &Delta, cx: &mut OpCx<'_>) -> bool {
+        let Some(mut loader) = Loader::new(cx) else { return true };
+        let ends = delta.key_columns[self.window.end].as_primitive::<TimestampMicrosecondType>();
+        for (at, group) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {
+            self.ends.load(&mut loader, ends.value(group.row as usize), delta.keys.hashes[at], delta.keys.key(at));
+        }
+        loader.is_ready()
+    }
+
     /// Removes a slice of the rows of closed windows, and emits those that have waited for a match.
     pub(super) fn close(
         &mut self,
@@ -95,6 +122,9 @@ impl Windows {
     ) -> Result<Progress> {
         if self.closed == self.closing.len() {
             let (now_us, most) = (self.now(mark.watermark, mark.time_us), step_rows(cx));
+            if !self.ends.load_due(cx, now_us, most) {
+                return Ok(Progress::Waiting);
+            }
             self.ends.take_due(cx.shard, now_us, most, &mut self.closing);
             self.closed = 0;
             if self.closing.is_empty() {
@@ -104,10 +134,11 @@ impl Windows {
         if !cx.fetch(self.heads, HEADS_BYTES, &self.closing.keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
+        let Some(mut chunks_left) = self.load_chunks(sides, cx) else { return Ok(Progress::Waiting) };
         let mut waited = [0, 1].map(|side| (UnpairedRows::new(side, plan.sides[side].alone), Rows::default()));
         let (first, mut visited, mut bytes) = (self.closed, 0, 0);
         let first_chunks: Vec<u64> = self.closing.keys.hashes[first..].iter().map(|hash| hash_of_part(*hash, 0)).collect();
-        while self.closed < self.closing.len() && visited < SLICE_ROWS && bytes < SLICE_BYTES {
+        while self.closed < self.closing.len() && chunks_left > 0 && visited < SLICE_ROWS && bytes < SLICE_BYTES {
             let key = Key::of(&self.closing.keys, self.closed);
             let heads = self.rest.get_or_insert_with(|| {
                 for side in sides.iter() {
@@ -124,6 +155,7 @@ impl Windows {
                 continue;
             };
             heads[side].chunks -= 1;
+            chunks_left -= 1;
             let (stored, alone, (unpaired, rows)) = (&mut sides[side].rows, plan.sides[side].alone, &mut waited[side]);
             let (table, layout) = (stored.open(cx.shard), stored.layout());
             let chunk = stored.read(table, key, heads[side].chunks);

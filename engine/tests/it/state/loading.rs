@@ -31,6 +31,10 @@ impl Env for SlowClock {
 /// Runs `query` over three rounds of rows, ten seconds apart, each with all `keys` in another order. The result must be that of a
 /// run in memory, which other tests compare with DataFusion's.
 fn check(keys: i64, query: &str) {
+    check_with_tick(keys, 1, query);
+}
+
+fn check_with_tick(keys: i64, interval_ms: u64, query: &str) -> Vec<String> {
     let batch = |ids: &[i64]| {
         DeltaBatch::append(RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(ids.to_vec())) as ArrayRef)]).unwrap())
     };
@@ -47,7 +51,7 @@ fn check(keys: i64, query: &str) {
         let batches = Vec::from_iter(0..3 * keys).chunks(250).map(batch).collect();
         let _name = MemoryInput::new(batch(&[]).rows.schema(), batches).unwrap().register(&name).unwrap();
         let (plan, env): (_, EnvFactory) = (planned(&sql, 1), Arc::new(|_| Box::new(SlowClock(0)) as _));
-        let options = JobOptions { start_us: Some(0), env: Some(env), interval_ms: 1, ..options };
+        let options = JobOptions { start_us: Some(0), env: Some(env), interval_ms, ..options };
         let report = Job::start(plan.graph, options).wait().unwrap();
         (lines(&plan.results[0].rows().unwrap().rows), report.progress.cores[0].state_io)
     };
@@ -56,6 +60,7 @@ fn check(keys: i64, query: &str) {
     assert!(!rows.is_empty() && rows == run(on(1)).0, "{query}");
     let io = io.unwrap();
     assert!(io.pages_read > 100 && io.pages_waited_for <= io.pages_read / 100, "{query}: {io:?}");
+    rows
 }
 
 const TUMBLE: &str = "TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '20' SECOND))";
@@ -64,6 +69,18 @@ const SESSION: &str = "TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INT
 #[test]
 fn long_values() {
     check(5000, "SELECT k, left(max(s), 6) FROM t GROUP BY k");
+}
+
+/// All keys expire at the last mark: no other comes, as the epoch lasts ten seconds.
+#[test]
+fn long_values_of_expiring_keys() {
+    let rows = check_with_tick(
+        5000,
+        10_000,
+        "SET 'table.exec.state.ttl' = '1 s'; SET 'table.exec.state.ttl.retract' = 'true';
+        SELECT count(*), max(m) FROM (SELECT k, left(max(s), 6) AS m FROM t GROUP BY k)",
+    );
+    assert!(rows[0].starts_with('0'), "{rows:?}");
 }
 
 #[test]
@@ -111,6 +128,12 @@ fn slices_of_windows() {
 fn top_rows_of_windows() {
     let rank = "ROW_NUMBER() OVER (PARTITION BY window_start, window_end, k ORDER BY s DESC)";
     check(2500, &format!("SELECT id FROM (SELECT *, {rank} AS n FROM {TUMBLE}) WHERE n = 1"));
+}
+
+#[test]
+fn rows_of_window_joins() {
+    let condition = "a.k = b.k + 2400 AND a.window_start = b.window_start AND a.window_end = b.window_end";
+    check(2500, &format!("SELECT left(a.s, 6), b.id FROM {TUMBLE} a LEFT JOIN {TUMBLE} b ON {condition}"));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use arrow::compute::take_arrays;
 use tiderace_storage::Shard;
 
 use super::GroupAggregate;
+use crate::aggregate::load::Access;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Diagnostic, Result};
 use crate::expiry::Forget;
@@ -15,6 +16,10 @@ use crate::{OpCx, Output, PORT_MAIN};
 impl Forget for GroupAggregate {
     fn clean_up(&mut self, shard: &mut Shard) {
         self.aggregates.forget_others(shard, std::iter::once(self.groups));
+    }
+
+    fn load_expired(&mut self, keys: &Keys, cx: &mut OpCx<'_>) -> Result<bool> {
+        self.aggregates.load(cx, self.groups, &keys.as_batch(), Access::Remove)
     }
 
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
