@@ -201,7 +201,7 @@ bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP inge
 	engine/connectors/webhook/bench.py "$(TIDERACE)"
 	engine/wasm/bench "$(TIDERACE)"
 
-bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes an hour (BENCH="json q0 q5" selects)
+bench-end-to-end: services ## Compare Nexmark from Kafka with Flink, with checkpoints; takes half an hour (BENCH="json q0 q5" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/end-to-end "$(TIDERACE)" $(BENCH)
 

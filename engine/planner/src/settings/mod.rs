@@ -431,6 +431,7 @@ mod tests {
             "never",
             "1 s",
             "100",
+            "delta",
             "1 h",
             "false",
             "1",
