@@ -34,7 +34,8 @@ fn table(folder: &tempfile::TempDir, columns: &str, changes: &[Change]) -> Strin
 fn result(settings: &str, columns: &str, changes: &[Change], query: &str) -> Result<Vec<String>, Code> {
     let folder = tempfile::tempdir().unwrap();
     let sql = format!("{settings} {} CREATE MATERIALIZED VIEW result AS {query}", table(&folder, columns, changes));
-    let job = Pipeline::builder(&sql).cores(2).start().unwrap_or_else(|errors| panic!("{sql}: {errors}"));
+    // So short a job may have failed by the time that `start` returns.
+    let job = Pipeline::builder(&sql).cores(2).start().map_err(|errors| errors.0[0].code)?;
     job.wait().and_then(|_| job.rows("result")).map(|rows| lines(&rows)).map_err(|error| error.code)
 }
 
