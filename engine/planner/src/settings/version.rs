@@ -103,6 +103,8 @@ pub enum PlanRule {
     JoinOrder,
     /// Join by lookups in shared indexes where that stores less.
     DeltaJoins,
+    /// Test a table's key against a subquery before the table's inner joins.
+    EarlySemiJoins,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -151,6 +153,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("filtered-changelogs", 3, "keep only the rows of a changelog that pass its readers' filters"),
     ("join-order", 3, "order inner joins by keys, filters and sizes"),
     ("delta-joins", 3, "join by lookups in shared indexes where that stores less"),
+    ("early-semi-joins", 3, "test a table's key against a subquery before the table's inner joins"),
 ];
 
 /// The setting that selects a version.

@@ -65,6 +65,30 @@ fn keys_and_filters_decide_and_explain_says_so() {
 }
 
 #[test]
+fn a_subquery_on_a_key_is_tested_before_the_joins_of_its_table() {
+    let query = |test: &str| format!("SELECT b.id, x.seller FROM x JOIN b ON x.buyer = b.id WHERE {test}");
+    let of_key = query("b.id IN (SELECT country FROM s)");
+    for (sql, is_early) in [
+        (of_key.clone(), true),
+        (query("EXISTS (SELECT 1 FROM s WHERE s.country = b.id AND s.id > b.country)"), true),
+        (query("EXISTS (SELECT 1 FROM s WHERE s.country = b.id AND s.id > x.seller)"), false),
+        (query("EXISTS (SELECT 1 FROM s WHERE s.country = b.id AND s.id / b.country > 1)"), false),
+        (query("b.country IN (SELECT country FROM s)"), false),
+        (format!("SET 'join.state-ttl' = '1 h'; {of_key}"), false),
+        (format!("SET 'plan.version' = '2'; {of_key}"), false),
+    ] {
+        let text = planned(&sql).explain(ExplainFormat::Text);
+        assert_eq!(text.find("inner, on").unwrap() < text.find("left semi, on").unwrap(), is_early, "{sql}\n{text}");
+    }
+    let job = EditedJob::new(&[]);
+    let run = job.start(&format!("{TABLES} CREATE MATERIALIZED VIEW v AS {of_key}"), 2);
+    run.insert("b", &[1, 2, 3].map(|id| json!({ "id": id })));
+    run.insert("x", &[(1, 7), (1, 8), (2, 9)].map(|(buyer, seller)| json!({ "buyer": buyer, "seller": seller })));
+    run.insert("s", &[(4, 1), (5, 1), (6, 3)].map(|(id, country)| json!({ "id": id, "country": country })));
+    assert_eq!(run.view("v"), ["1 7", "1 8"]);
+}
+
+#[test]
 fn only_a_job_whose_order_changes_needs_plan_version_3() {
     assert_eq!(planned(SALES).version().number(), 3);
     assert_eq!(planned(&SALES.replace("b, s, x", "x, b, s")).version(), PlanVersion::FIRST);

@@ -5,6 +5,7 @@ mod facts;
 pub(crate) mod paths;
 mod region;
 mod search;
+mod semi;
 mod strategy;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -138,6 +139,11 @@ impl<'a, 't> Orderer<'a, 't> {
 
     /// `read`: the columns of `plan` that its reader needs, if not all.
     fn visit(&mut self, plan: LogicalPlan, read: Option<&BTreeSet<usize>>) -> Rewritten {
+        if let LogicalPlan::Join(join) = &plan
+            && let Some(lowered) = self.with_early_semi_join(join)
+        {
+            return Ok(Transformed::yes(self.visit(lowered, read)?.data));
+        }
         if !matches!(plan, LogicalPlan::Join(_)) || !region::is_part(&plan, &self.tables) {
             let read = match &plan {
                 LogicalPlan::Projection(projection) => references(projection.expr.iter(), projection.input.schema()).ok(),
@@ -174,8 +180,7 @@ impl<'a, 't> Orderer<'a, 't> {
         let stored = self.stored.get(&self.chosen.len()).map_or(Vec::new(), |steps| search.possible(steps));
         let fixed = if hinted.iter().all(|step| stored.contains(step)) { &stored } else { &hinted };
 
-        // Which rows expire depends on the order, so only the user may change it.
-        let expires = region.joins().any(|join| ttl::is_hinted(join) || self.builder.joins.ttl_us_of(&join.left).is_some());
+        let expires = region.joins().any(|join| self.expires(join));
         let as_written = region.steps();
         let has_choice = fixed.len() < as_written.len() && as_written.len() > 1 && !expires;
         let is_written_allowed = fixed.iter().all(|step| as_written.contains(step));
@@ -231,6 +236,11 @@ impl<'a, 't> Orderer<'a, 't> {
             paths: None,
         });
         Ok(ordered)
+    }
+
+    /// Which rows expire depends on the order, so only the user may change it.
+    fn expires(&self, join: &Join) -> bool {
+        ttl::is_hinted(join) || self.builder.joins.ttl_us_of(&join.left).is_some()
     }
 
     /// The joins of the region that ends in `part`, the last first.

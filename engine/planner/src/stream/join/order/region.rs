@@ -20,12 +20,13 @@ pub(super) fn is_part(plan: &LogicalPlan, tables: &Tables<'_>) -> bool {
         LogicalPlan::Projection(projection) => {
             projection.expr.iter().all(|expr| matches!(expr, Expr::Column(_))) && is_part(&projection.input, tables)
         }
-        LogicalPlan::Join(join) => is_movable(join, tables),
+        LogicalPlan::Join(join) => join.join_type == JoinType::Inner && has_movable_condition(join, &join.schema, tables),
         _ => false,
     }
 }
 
-fn is_movable(join: &Join, tables: &Tables<'_>) -> bool {
+/// `pairs` has the columns of both sides.
+pub(super) fn has_movable_condition(join: &Join, pairs: &DFSchema, tables: &Tables<'_>) -> bool {
     let conditions = || join.on.iter().flat_map(|(left, right)| [left, right]).chain(&join.filter);
     // It may be an interval or a window join, whose time attributes a regular join before it would lose.
     let compares_time = |side: &Arc<LogicalPlan>| {
@@ -33,10 +34,9 @@ fn is_movable(join: &Join, tables: &Tables<'_>) -> bool {
         fields.into_iter().any(|field| matches!(field.data_type(), DataType::Timestamp(..) | DataType::Struct(_)))
             && tables.facts(side).has_time
     };
-    join.join_type == JoinType::Inner
-        && join.null_equality == NullEquality::NullEqualsNothing
+    join.null_equality == NullEquality::NullEqualsNothing
         // In another order, a condition is computed for other rows.
-        && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || can_fail(expr, &join.schema))
+        && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || can_fail(expr, pairs))
         // A join without a key limits the rows of its sides.
         && Condition::of(join).is_ok_and(|condition| !condition.null_safe.is_empty())
         && ![&join.left, &join.right].into_iter().any(compares_time)
