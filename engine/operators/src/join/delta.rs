@@ -6,10 +6,14 @@ use arrow::array::ArrayRef;
 use arrow::buffer::NullBuffer;
 use hashbrown::HashTable;
 
+use super::key_record::KeyRecord;
 use crate::batch::Weights;
 use crate::key::{self, KeyGroups, Keys};
 use crate::state::Rows;
-use crate::state::row_table::{Counts, Head};
+use crate::state::row_table::{Counts, Head, is_same_row};
+
+/// Up to this many changes of a key are compared with each other, instead of being hashed.
+const COMPARED_CHANGES_MAX: usize = 8;
 
 /// Where changes come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,33 @@ pub(super) struct Group {
     pub weight: i64,
     /// The key's heads of both sides.
     pub heads: [Head; 2],
+    /// Where each side's part of [`Delta::inline`] begins and ends.
+    inline: [[u32; 2]; 2],
+}
+
+impl Group {
+    /// A side's part of [`Delta::inline`].
+    #[inline]
+    pub(super) fn inline(&self, side: usize) -> Range<usize> {
+        self.inline[side][0] as usize..self.inline[side][1] as usize
+    }
+
+    /// Replaces that part, in `all`.
+    #[inline]
+    pub(super) fn set_inline(&mut self, side: usize, entries: &[u8], all: &mut Vec<u8>) {
+        self.inline[side] = [all.len() as u32, (all.len() + entries.len()) as u32];
+        if !entries.is_empty() {
+            all.extend_from_slice(entries);
+        }
+    }
+
+    /// Copies the key's record.
+    #[inline]
+    pub(super) fn read(&mut self, record: Option<&[u8]>, inline: &mut Vec<u8>) {
+        let record = KeyRecord::read(record);
+        self.heads = record.heads;
+        (0..2).for_each(|side| self.set_inline(side, record.inline[side], inline));
+    }
 }
 
 /// A batch on its way through the join. The buffers are reused for the next one.
@@ -64,6 +95,8 @@ pub(super) struct Delta {
     pub keys: Keys,
     pub groups: Vec<Group>,
     pub changes: Vec<Change>,
+    /// The entries that are in the records of its keys. They are changed here, and written back with the heads.
+    pub inline: Vec<u8>,
     by_key: KeyGroups,
     /// Changes by the hash of key and row: that hash, their group and their index.
     seen: HashTable<(u64, u32, u32)>,
@@ -102,7 +135,7 @@ impl Delta {
                 self.net(start);
             }
             let changes = start..self.changes.len();
-            self.groups.push(Group { row: self.by_key.firsts[at], changes, weight: sum, heads: Default::default() });
+            self.groups.push(Group { row: self.by_key.firsts[at], changes, weight: sum, ..Group::default() });
         }
     }
 
@@ -111,13 +144,16 @@ impl Delta {
         for at in start..self.changes.len() {
             let row = self.changes[at].row as usize;
             let bytes = self.rows.row(row);
-            let hash = key::hash(bytes) ^ self.row_keys.hashes[row].rotate_left(24);
-            let group = self.groups.len() as u32;
-            let is_same = |first: u32| self.rows.row(self.changes[first as usize].row as usize) == bytes;
-            if let Some(&(.., first)) = self.seen.find(hash, |(_, of, first)| *of == group && is_same(*first)) {
-                self.changes[first as usize].weight += std::mem::take(&mut self.changes[at].weight);
+            let is_same = |first: u32| is_same_row(self.rows.row(self.changes[first as usize].row as usize), bytes);
+            let first = if self.changes.len() - start <= COMPARED_CHANGES_MAX {
+                (start as u32..at as u32).find(|first| is_same(*first))
             } else {
-                self.seen.insert_unique(hash, (hash, group, at as u32), |(hash, ..)| *hash);
+                let (hash, group) = (key::hash(bytes) ^ self.row_keys.hashes[row].rotate_left(24), self.groups.len() as u32);
+                let seen = self.seen.entry(hash, |(_, of, first)| *of == group && is_same(*first), |(hash, ..)| *hash);
+                Some(seen.or_insert((hash, group, at as u32)).get().2).filter(|first| *first != at as u32)
+            };
+            if let Some(first) = first {
+                self.changes[first as usize].weight += std::mem::take(&mut self.changes[at].weight);
             }
         }
         self.changes.extract_if(start.., |change| change.weight == 0).for_each(drop);

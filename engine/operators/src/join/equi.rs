@@ -9,10 +9,11 @@ use arrow::compute::take_record_batch;
 use tiderace_storage::{Entry, RecordRef, Shard, TableId};
 
 use super::delta::{Delta, Origin};
+use super::key_record::{HEADS_BYTES, KeyRecord};
 use super::output::{Parts, UnpairedRows};
 use super::plan::{Alone, JoinKind, JoinPlan};
 use super::probe::Probe;
-use super::side::{HEADS_BYTES, Side, read_heads};
+use super::side::Side;
 use super::window::Windows;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
@@ -45,6 +46,8 @@ pub struct EquiJoin {
     plan: JoinPlan,
     tables: Tables,
     heads: TableId,
+    /// Set if the keys' records are packed: an empty table, for which versions that would misread them refuse the checkpoint.
+    packed: Option<TableId>,
     sides: [Side; 2],
     windows: Option<Windows>,
     stage: Stage,
@@ -53,6 +56,7 @@ pub struct EquiJoin {
     names: Keys,
     records: Vec<Option<RecordRef>>,
     entries: Vec<Entry>,
+    record: Vec<u8>,
 }
 
 impl EquiJoin {
@@ -78,6 +82,7 @@ impl EquiJoin {
         Ok(Self {
             plan: plan.clone(),
             heads,
+            packed: (0..2).any(|at| plan.inlines(at)).then(|| tables.optional("packed keys", 1)),
             sides,
             windows,
             tables,
@@ -87,6 +92,7 @@ impl EquiJoin {
             names: Keys::default(),
             records: Vec::new(),
             entries: Vec::new(),
+            record: Vec::new(),
         })
     }
 
@@ -98,6 +104,12 @@ impl EquiJoin {
             windows.late_start.window_start = window_start;
         }
         self
+    }
+
+    fn mark_packed(&self, shard: &mut Shard) {
+        if let Some(table) = self.packed {
+            shard.point(table, 0);
+        }
     }
 
     /// The sides whose clocks are saved: both if either has a time to live.
@@ -204,8 +216,9 @@ impl EquiJoin {
         let table = cx.shard.point(self.heads, HEADS_BYTES);
         self.records.clear();
         table.find(&keys, &mut self.records);
+        self.delta.inline.clear();
         for (group, record) in self.delta.groups.iter_mut().zip(&self.records) {
-            group.heads = read_heads(record.map(|record| table.value(record)));
+            group.read(record.map(|record| table.value(record)), &mut self.delta.inline);
         }
         let side = &mut self.sides[self.delta.side];
         side.chunks_of(&self.delta, &mut self.names);
@@ -265,10 +278,19 @@ impl EquiJoin {
         }
         self.sides[delta.side].store(delta, cx);
         let table = cx.shard.point(self.heads, HEADS_BYTES);
-        self.entries.clear();
-        table.entries(&delta.keys.as_batch(), &mut self.entries);
-        for (group, entry) in delta.groups.iter().zip(&self.entries) {
-            group.heads[delta.side].write(&mut table.value_mut(entry.record)[delta.side * Head::BYTES..]);
+        if self.packed.is_some() {
+            for (at, group) in delta.groups.iter().enumerate() {
+                if !group.changes.is_empty() && group.heads != [Head::default(); 2] {
+                    let record = KeyRecord { heads: group.heads, inline: [0, 1].map(|side| &delta.inline[group.inline(side)]) };
+                    table.put(delta.keys.hashes[at], delta.keys.key(at), record.pack(&mut self.record));
+                }
+            }
+        } else {
+            self.entries.clear();
+            table.entries(&delta.keys.as_batch(), &mut self.entries);
+            for (group, entry) in delta.groups.iter().zip(&self.entries) {
+                group.heads[delta.side].write(&mut table.value_mut(entry.record)[delta.side * Head::BYTES..]);
+            }
         }
         for (at, _) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {
             table.remove(delta.keys.hashes[at], delta.keys.key(at));
@@ -316,6 +338,7 @@ impl Operator for EquiJoin {
     }
 
     fn open(&mut self, shard: &mut Shard) -> Result<()> {
+        self.mark_packed(shard);
         self.sides.iter_mut().try_for_each(|side| side.texts.open(shard))
     }
 

@@ -11,6 +11,7 @@
 mod delta;
 mod equi;
 mod indexed;
+mod key_record;
 mod net;
 mod output;
 mod plan;

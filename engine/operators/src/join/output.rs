@@ -35,6 +35,7 @@ impl Parts<'_> {
             };
             let kind = field.data_type();
             let array = match from {
+                Some((arrays, rows)) if is_whole(rows, arrays[at].len()) => arrays[at].clone(),
                 Some((arrays, rows)) => take(&arrays[at], rows, None).map_err(Diagnostic::internal)?,
                 None => new_null_array(kind, self.keys.1.len()),
             };
@@ -51,6 +52,11 @@ impl Parts<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether `rows` selects each of `count` rows in its place, as when each has one partner.
+fn is_whole(rows: &UInt32Array, count: usize) -> bool {
+    rows.len() == count && rows.values().iter().zip(0..).all(|(row, place)| *row == place)
 }
 
 pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, weights: Weights) -> Result<DeltaBatch> {

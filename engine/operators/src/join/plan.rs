@@ -183,6 +183,12 @@ impl JoinPlan {
         self.kind == JoinKind::Pairs || self.counts_matches(0) || self.counts_matches(1)
     }
 
+    /// Whether a side keeps the rows of a key in the key's record while they are few.
+    pub(super) fn inlines(&self, at: usize) -> bool {
+        let layout = self.layout(at);
+        layout.placement == Placement::Hashed && !layout.expires && self.window.is_none()
+    }
+
     pub(super) fn layout(&self, at: usize) -> RowLayout {
         let side = &self.sides[at];
         let expires = side.ttl_us.is_some();

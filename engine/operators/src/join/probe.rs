@@ -26,11 +26,14 @@ use crate::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
 /// How many chunks are looked up at once.
 const LOADED_CHUNKS_MAX: usize = 1024;
 
+/// The chunk of a row that is in its key's record.
+const INLINE: u32 = u32::MAX;
+
 /// A loaded row of the other side.
 #[derive(Clone, Copy, Debug)]
 struct Partner {
     group: u32,
-    /// Its chunk in [`Probe::names`], and where its entry ends there.
+    /// Its chunk in [`Probe::names`] or [`INLINE`], and where its entry ends there.
     chunk: u32,
     end: u32,
     /// Its size with the key.
@@ -108,12 +111,17 @@ impl Probe {
         self.cursors.clear();
         let mut next = self.next;
         while let Some(group) = delta.groups.get(next.0) {
-            if next.1 == group.heads[side].chunks || (next.1 == 0 && !concerns_partners(plan, delta, group)) {
+            let is_inline = !group.inline(side).is_empty();
+            if next.1 == group.heads[side].chunks + u32::from(is_inline)
+                || (next.1 == 0 && !concerns_partners(plan, delta, group))
+            {
                 next = (next.0 + 1, 0);
-            } else if self.cursors.len() == most || self.names.bytes.len() > SLICE_BYTES {
+            } else if self.names.hashes.len() == most || self.names.bytes.len() > SLICE_BYTES {
                 break;
             } else {
-                other.rows.push_name(Key::of(&delta.keys, next.0), next.1, &mut self.names);
+                if !is_inline {
+                    other.rows.push_name(Key::of(&delta.keys, next.0), next.1, &mut self.names);
+                }
                 self.cursors.push(next);
                 next.1 += 1;
             }
@@ -126,20 +134,27 @@ impl Probe {
         table.find(&self.names.as_batch(), &mut self.records);
         let (layout, is_existence_only) = (other.rows.layout(), plan.is_existence_only(side));
         let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.cursors.len()), 0);
-        for (chunk, (change_at, record)) in self.cursors.iter().zip(&self.records).enumerate() {
+        let mut records = (0..).zip(&self.records);
+        for change_at in &self.cursors {
             if rows.len() >= SLICE_ROWS || loaded_bytes >= SLICE_BYTES {
                 next = *change_at;
                 break;
             }
-            let Some(record) = record else { continue };
             let (group, key_bytes) = (&delta.groups[change_at.0], delta.keys.key(change_at.0).len());
-            for row in layout.rows(table.value(*record)) {
+            let (chunk, entries) = if group.heads[side].chunks == 0 {
+                (INLINE, &delta.inline[group.inline(side)])
+            } else if let Some((chunk, Some(record))) = records.next() {
+                (chunk, table.value(*record))
+            } else {
+                continue;
+            };
+            for row in layout.rows(entries) {
                 let (matches, gained) =
                     if layout.counts_matches { (row.counts.matches, 0) } else { (group.heads[delta.side].weight, group.weight) };
                 let bytes = key_bytes + row.bytes.len();
                 self.partners.push(Partner {
                     group: change_at.0 as u32,
-                    chunk: chunk as u32,
+                    chunk,
                     end: row.end as u32,
                     bytes: bytes as u32,
                     weight: if is_existence_only { 1 } else { row.counts.weight },
@@ -233,7 +248,14 @@ impl Probe {
     }
 
     /// Stores the partners' match counts, and emits those that got their first match or lost their last one.
-    fn update_partners(&self, plan: &JoinPlan, delta: &Delta, other: &Side, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+    fn update_partners(
+        &self,
+        plan: &JoinPlan,
+        delta: &mut Delta,
+        other: &Side,
+        cx: &mut OpCx<'_>,
+        out: &mut Output,
+    ) -> Result<()> {
         let (side, layout) = (1 - delta.side, other.rows.layout());
         if plan.sides[side].alone == Alone::Never {
             return Ok(());
@@ -242,6 +264,13 @@ impl Probe {
             let table = other.rows.open(cx.shard);
             let chunks = self.partners.chunk_by(|a, b| a.chunk == b.chunk);
             for partners in chunks.filter(|partners| partners.iter().any(|partner| partner.gained != 0)) {
+                if partners[0].chunk == INLINE {
+                    for partner in partners {
+                        let entries = &mut delta.inline[delta.groups[partner.group as usize].inline(side)];
+                        layout.set_matches(entries, partner.end as usize, partner.matches + partner.gained);
+                    }
+                    continue;
+                }
                 // Look up by key: records may have moved since they were loaded.
                 let name = Key::of(&self.names, partners[0].chunk as usize);
                 table.change(name.hash, name.bytes, |chunk, is_new| {

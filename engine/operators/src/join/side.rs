@@ -3,9 +3,10 @@
 mod stored;
 
 use arrow::array::RecordBatch;
-use tiderace_storage::{Shard, TableId};
+use tiderace_storage::{PointTable, Shard, TableId};
 
 use super::delta::{Delta, Group, Origin};
+use super::key_record::{HEADS_BYTES, INLINE_BYTES_MAX, KeyRecord};
 use super::plan::JoinPlan;
 use crate::batch::Weights;
 use crate::error::Result;
@@ -15,15 +16,8 @@ use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowT
 use crate::state::{Consistency, Dictionary, Due, RowFormat, Rows, Tables, Timers};
 use crate::{OpCx, SLICE_BYTES};
 
-/// A key's record holds the heads of both sides, so that one lookup serves probing and storing.
-pub(super) const HEADS_BYTES: usize = 2 * Head::BYTES;
-
 /// Keeps stored times from saturating, which would lose the arrival time.
 const TIMER_OFFSET_US_MAX: i64 = i64::MAX / 2;
-
-pub(super) fn read_heads(record: Option<&[u8]>) -> [Head; 2] {
-    record.map(|bytes| [Head::read(bytes), Head::read(&bytes[Head::BYTES..])]).unwrap_or_default()
-}
 
 #[derive(Debug)]
 pub(super) struct Side {
@@ -43,6 +37,9 @@ pub(super) struct Side {
     /// a row.
     stamps_rows: bool,
     is_existence_only: bool,
+    inlines: bool,
+    /// The entries in the record of the key that is being stored.
+    inline: Vec<u8>,
     consistency: Consistency,
     name: Vec<u8>,
     unstamped: Rows,
@@ -66,6 +63,8 @@ impl Side {
             timer_offset_us: side.ttl_us.map_or(0, |ttl_us| ttl_us.min(TIMER_OFFSET_US_MAX)),
             stamps_rows: side.ttl_us.is_some() && side.append_only && !plan.is_existence_only(at),
             is_existence_only: plan.is_existence_only(at),
+            inlines: plan.inlines(at),
+            inline: Vec::new(),
             // A missing row may have expired.
             consistency: if side.ttl_us.is_some() { Consistency::Lenient } else { plan.consistency },
             name: Vec::new(),
@@ -117,8 +116,10 @@ impl Side {
             for change_at in group.changes.clone() {
                 let mut change = delta.changes[change_at];
                 let row = delta.rows.row(change.row as usize);
-                let table = self.rows.open(cx.shard);
-                change.stored = self.rows.get(table, key, group.heads[delta.side], row);
+                change.stored = match group.heads[delta.side] {
+                    head if self.is_inline(head) => self.rows.layout().find(&delta.inline[group.inline(delta.side)], row),
+                    head => self.rows.get(self.rows.open(cx.shard), key, head, row),
+                };
                 let missing = -(change.stored.weight + change.weight);
                 if missing > 0 {
                     change.weight += missing;
@@ -168,6 +169,7 @@ impl Side {
         }
         for (at, group) in delta.groups.iter_mut().enumerate() {
             let key = Key::of(&delta.keys, at);
+            concat(&mut self.inline, &[&delta.inline[group.inline(delta.side)]]);
             for change in &delta.changes[group.changes.clone()] {
                 let row = delta.rows.row(change.row as usize);
                 let mut counts = Counts { weight: change.stored.weight + change.weight, ..change.stored };
@@ -181,10 +183,34 @@ impl Side {
                         self.expiry.set(cx.shard, counts.expiry_us, key.hash, name, &[]);
                     }
                 }
-                let table = self.rows.open(cx.shard);
-                self.rows.set(table, key, &mut group.heads[delta.side], row, counts);
+                self.set(cx.shard, key, &mut group.heads[delta.side], row, counts);
             }
+            group.set_inline(delta.side, &self.inline, &mut delta.inline);
         }
+    }
+
+    fn is_inline(&self, head: Head) -> bool {
+        self.inlines && head.chunks == 0
+    }
+
+    /// Sets the counters of a row, in `self.inline` or in the key's chunks.
+    #[inline]
+    fn set(&mut self, shard: &mut Shard, key: Key<'_>, head: &mut Head, row: &[u8], counts: Counts) {
+        if !self.is_inline(*head) {
+            return self.rows.set(self.rows.open(shard), key, head, row, counts);
+        }
+        self.rows.layout().set(&mut self.inline, head, row, counts);
+        if self.inline.len() > INLINE_BYTES_MAX {
+            self.move_to_chunks(self.rows.open(shard), key, head);
+        }
+    }
+
+    fn move_to_chunks(&mut self, table: &mut PointTable, key: Key<'_>, head: &mut Head) {
+        *head = Head::default();
+        for stored in self.rows.layout().rows(&self.inline) {
+            self.rows.set(table, key, head, stored.bytes, stored.counts);
+        }
+        self.inline.clear();
     }
 
     /// Moves up to `max` early deletes into `delta`; returns their weights, if there were any.
@@ -223,7 +249,7 @@ impl Side {
             for (at, time_us) in self.due.times.iter().enumerate() {
                 let (row_hash, bytes) = split_number(self.due.keys.key(at));
                 let key = Key { bytes, hash: self.due.keys.hashes[at] };
-                let head = read_heads(shard.point(heads, HEADS_BYTES).get(key.hash, bytes))[delta.side];
+                let head = KeyRecord::read(shard.point(heads, HEADS_BYTES).get(key.hash, bytes)).heads[delta.side];
                 let table = self.rows.open(shard);
                 let bucket = self.rows.bucket(table, key, head, row_hash);
                 for row in self.rows.layout().rows(bucket) {

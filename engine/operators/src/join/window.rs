@@ -8,9 +8,10 @@ use tiderace_storage::{Shard, TableId};
 
 use super::delta::Delta;
 use super::equi::{partition, step_rows};
+use super::key_record::{HEADS_BYTES, KeyRecord};
 use super::output::{UnpairedRows, batch};
 use super::plan::{JoinPlan, JoinWindow};
-use super::side::{HEADS_BYTES, Side, read_heads};
+use super::side::Side;
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::key::Keys;
@@ -93,7 +94,8 @@ impl Windows {
         let (table, mut names) = (&*loader.cx.shard.point(self.heads, HEADS_BYTES), [Keys::default(), Keys::default()]);
         let chunks = (self.closed..self.closing.len()).flat_map(|at| {
             let key = Key::of(&self.closing.keys, at);
-            let heads = self.rest.filter(|_| at == self.closed).unwrap_or_else(|| read_heads(table.get(key.hash, key.bytes)));
+            let heads =
+                self.rest.filter(|_| at == self.closed).unwrap_or_else(|| KeyRecord::read(table.get(key.hash, key.bytes)).heads);
             (0..2).flat_map(move |side| (0..heads[side].chunks).rev().map(move |chunk| (side, key, chunk)))
         });
         chunks.take(most).for_each(|(side, key, chunk)| sides[side].rows.push_name(key, chunk, &mut names[side]));
@@ -146,7 +148,7 @@ impl Windows {
                 }
                 let table = cx.shard.point(self.heads, HEADS_BYTES);
                 table.prefetch(&self.closing.keys.hashes[self.closed..]);
-                let heads = read_heads(table.get(key.hash, key.bytes));
+                let heads = KeyRecord::read(table.get(key.hash, key.bytes)).heads;
                 table.remove(key.hash, key.bytes);
                 heads
             });

@@ -10,7 +10,7 @@
 
 use tiderace_storage::{PointTable, Shard, TableId};
 
-use super::{Tables, hash_of_part, push_varint, take_varint};
+use super::{Tables, hash_of_part, push_varint, take_small_varint, take_varint};
 use crate::key::{self, Keys};
 
 /// The version of heads, records and entries.
@@ -54,7 +54,7 @@ pub struct Head {
     /// How many chunks it has. An empty bucket has no record.
     pub chunks: u32,
     /// Appended: bytes of the last chunk. Hashed: entries of all chunks.
-    fill: u32,
+    pub(crate) fill: u32,
 }
 
 impl Head {
@@ -119,16 +119,9 @@ impl<'k> Key<'k> {
 
 impl RowLayout {
     /// The rows of a chunk.
+    #[inline]
     pub fn rows(self, chunk: &[u8]) -> impl Iterator<Item = StoredRow<'_>> {
-        let mut rest = chunk;
-        std::iter::from_fn(move || {
-            let first = take_varint(&mut rest)?;
-            let weight = if first & 1 == 1 { take_varint(&mut rest)? as i64 } else { 1 };
-            let bytes = rest.split_off(..(first >> 1) as usize)?;
-            let expiry_us = if self.expires { take_number(&mut rest)? } else { 0 };
-            let matches = if self.counts_matches { take_number(&mut rest)? } else { 0 };
-            Some(StoredRow { bytes, counts: Counts { weight, matches, expiry_us }, end: chunk.len() - rest.len() })
-        })
+        Entries { layout: self, length: chunk.len(), rest: chunk }
     }
 
     /// Changes the match count of the entry that ends at `end`.
@@ -147,6 +140,32 @@ impl RowLayout {
         }
     }
 
+    /// The counters of a row among `entries`; zeros if absent.
+    #[inline]
+    pub(crate) fn find(self, entries: &[u8], row: &[u8]) -> Counts {
+        self.rows(entries).find(|stored| is_same_row(stored.bytes, row)).map(|stored| stored.counts).unwrap_or_default()
+    }
+
+    /// Sets the counters of a row among hashed `entries`; the weight 0 removes it.
+    #[inline]
+    pub(crate) fn set(self, entries: &mut Vec<u8>, head: &mut Head, row: &[u8], counts: Counts) {
+        let mut entry = 0..0;
+        let found = self.rows(entries).find_map(|stored| {
+            entry = entry.end..stored.end;
+            is_same_row(stored.bytes, row).then_some(stored.counts.weight)
+        });
+        if let Some(weight) = found {
+            entries.drain(entry);
+            head.weight -= weight;
+            head.fill -= 1;
+        }
+        if counts.weight > 0 {
+            self.push(entries, row, counts);
+            head.weight += counts.weight;
+            head.fill += 1;
+        }
+    }
+
     #[inline(always)]
     pub(crate) fn push(self, chunk: &mut Vec<u8>, row: &[u8], counts: Counts) {
         push_varint(chunk, ((row.len() as u64) << 1) | u64::from(counts.weight != 1));
@@ -161,6 +180,33 @@ impl RowLayout {
             chunk.extend_from_slice(&counts.matches.to_le_bytes());
         }
     }
+}
+
+struct Entries<'c> {
+    layout: RowLayout,
+    length: usize,
+    rest: &'c [u8],
+}
+
+impl<'c> Iterator for Entries<'c> {
+    type Item = StoredRow<'c>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let rest = &mut self.rest;
+        let first = take_small_varint(rest)?;
+        let weight = if first & 1 == 1 { take_varint(rest)? as i64 } else { 1 };
+        let bytes = rest.split_off(..(first >> 1) as usize)?;
+        let expiry_us = if self.layout.expires { take_number(rest)? } else { 0 };
+        let matches = if self.layout.counts_matches { take_number(rest)? } else { 0 };
+        Some(StoredRow { bytes, counts: Counts { weight, matches, expiry_us }, end: self.length - rest.len() })
+    }
+}
+
+/// Most rows differ in their first byte, which has the low bits of a number. Testing it saves a call.
+#[inline(always)]
+pub(crate) fn is_same_row(a: &[u8], b: &[u8]) -> bool {
+    a.first() == b.first() && a == b
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<i64> {
@@ -273,7 +319,7 @@ impl RowTable {
             return Counts { weight: head.weight, ..Counts::default() };
         }
         let bucket = self.bucket(table, key, head, key::hash(row));
-        self.layout.rows(bucket).find(|stored| stored.bytes == row).map(|stored| stored.counts).unwrap_or_default()
+        self.layout.find(bucket, row)
     }
 
     /// The chunk of a hashed table that holds rows with this hash.
@@ -290,21 +336,8 @@ impl RowTable {
         let row_hash = key::hash(row);
         let bucket = self.bucket(table, key, *head, row_hash);
         self.chunk.clear();
-        let mut start = 0;
-        for stored in self.layout.rows(bucket) {
-            if stored.bytes == row {
-                head.weight -= stored.counts.weight;
-                head.fill -= 1;
-            } else {
-                self.chunk.extend_from_slice(&bucket[start..stored.end]);
-            }
-            start = stored.end;
-        }
-        if counts.weight > 0 {
-            self.layout.push(&mut self.chunk, row, counts);
-            head.weight += counts.weight;
-            head.fill += 1;
-        }
+        self.chunk.extend_from_slice(bucket);
+        self.layout.set(&mut self.chunk, head, row, counts);
         head.chunks = head.chunks.max(1);
         self.write(table, key, bucket_of(row_hash, head.chunks));
         let (entries, buckets) = (u64::from(head.fill), u64::from(head.chunks));

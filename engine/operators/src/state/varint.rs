@@ -71,3 +71,14 @@ pub fn push_varint(out: &mut Vec<u8>, number: u64) {
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     read(bytes)?
 }
+
+/// Like [`take_varint`], and faster if the number nearly always has one byte.
+#[inline(always)]
+pub(crate) fn take_small_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let (first, rest) = bytes.split_first()?;
+    if first & 1 == 0 {
+        return take_varint(bytes);
+    }
+    *bytes = rest;
+    u64::from(first >> 1).checked_sub(1)
+}

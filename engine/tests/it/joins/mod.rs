@@ -2,6 +2,7 @@
 
 mod delta;
 mod generated;
+mod key_records;
 mod model;
 mod order;
 pub mod steps;

@@ -35,6 +35,7 @@ impl StoredState for EquiJoin {
         let times = if self.windows.is_some() { from.saved.len() } else { self.saved_sides().min(from.saved.len()) };
         to.merge_saved(&from.saved[..times], latest_time);
         Withheld::redistribute(from.saved, times, to);
+        to.parts.iter_mut().for_each(|part| self.mark_packed(part.shard));
         self.sides.iter_mut().try_for_each(|side| side.deal(from.shard, to))?;
         to.deal_others(from.shard, &self.tables, &self.sides.each_ref().map(|side| side.rows.id()))
     }
@@ -63,7 +64,7 @@ impl StoredState for EquiJoin {
                 if counts_once {
                     rows.counts.iter_mut().for_each(|counts| counts.matches = counts.matches.min(1));
                 }
-                side.put_converted((at, self.heads), (map, reshape), &rows, were_stamped, to.shard)
+                side.put_converted((at, self.heads, self.packed.is_some()), (map, reshape), &rows, were_stamped, to.shard)
             })?;
         }
         if let (Some(new), Some(old)) = (&mut self.windows, &old.windows) {
@@ -71,6 +72,7 @@ impl StoredState for EquiJoin {
             new.late_start.after_us = old.late_start.after_us;
         }
         self.probe.failures.withheld = old.probe.failures.withheld.take();
+        self.mark_packed(to.shard);
         *to.saved = self.save();
         Ok(())
     }

@@ -8,10 +8,10 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::{CoreId, Epoch};
 use crate::join::delta::Delta;
+use crate::join::key_record::KeyRecord;
 use crate::join::output::{Parts, UnpairedRows};
 use crate::join::plan::{Alone, JoinColumn, JoinKind};
 use crate::join::probe::Probe;
-use crate::join::side::read_heads;
 use crate::state::scan::{make_room, scan_point};
 use crate::state::shown::shown;
 use crate::{OpCx, Output, Progress, RowAccounts, RowPolicy, Watermark};
@@ -59,7 +59,7 @@ impl EquiJoin {
             (delta.row_keys, delta.rows) = (stored.keys, stored.rows);
             (delta.key_columns, delta.value_columns) = (stored.key_columns, stored.value_columns);
             delta.group(&weights, false);
-            delta.groups.iter_mut().for_each(|group| group.heads = stored.heads[group.row as usize]);
+            delta.groups.iter_mut().for_each(|group| group.read(Some(stored.records.row(group.row as usize)), &mut delta.inline));
             // A pair for which the condition fails was accounted for when it arose, and is no match.
             let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
             let (core, epoch, watermark) = (CoreId(0), Epoch(0), Watermark::MIN);
@@ -78,7 +78,7 @@ impl EquiJoin {
 
     fn emit_set(&self, shard: &mut Shard, emit: &mut Emit<'_>) -> Result<()> {
         scan_point(shard, self.heads, |_, records| {
-            let copies = |heads: &[u8]| self.plan.kind.copies(read_heads(Some(heads)).map(|head| head.weight));
+            let copies = |heads: &[u8]| self.plan.kind.copies(KeyRecord::read(Some(heads)).heads.map(|head| head.weight));
             let counted = records.iter().map(|(_, key, heads)| (key, copies(heads)));
             let (keys, weights): (Vec<&[u8]>, Vec<i64>) = counted.filter(|(_, copies)| *copies > 0).unzip();
             let columns = self.sides[0].codec.decode(keys.into_iter())?;

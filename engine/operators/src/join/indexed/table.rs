@@ -15,7 +15,7 @@ use crate::join::JoinColumn;
 use crate::join::delta::{Change, Delta};
 use crate::join::output::batch;
 use crate::key::{KeyCodec, Keys};
-use crate::state::row_table::{Counts, Head, Key, Placement, RowLayout, RowTable};
+use crate::state::row_table::{Counts, Head, Key, Placement, RowLayout, RowTable, is_same_row};
 use crate::state::scan::{make_room_if_full, scan_point};
 use crate::state::{RowFormat, Rows, Tables};
 use crate::{OpCx, SLICE_BYTES, SLICE_ROWS};
@@ -141,7 +141,7 @@ impl IndexTable {
         let (mut entry, mut before) = (1..1, 0);
         for stored in layout.rows(&self.record[1..]) {
             entry = entry.end..stored.end + 1;
-            if stored.bytes == row {
+            if is_same_row(stored.bytes, row) {
                 before = stored.counts.weight;
                 break;
             }

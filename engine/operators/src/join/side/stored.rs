@@ -3,9 +3,10 @@
 use arrow::array::ArrayRef;
 use tiderace_storage::{Shard, TableId};
 
-use super::{HEADS_BYTES, Side, concat, read_heads};
+use super::{Side, concat};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
+use crate::join::key_record::{HEADS_BYTES, KeyRecord};
 use crate::key::{self, Keys};
 use crate::state::reshape::{Reshape, passing};
 use crate::state::row_table::{Counts, Head, Key, Placement};
@@ -25,17 +26,18 @@ pub(in crate::join) struct StoredRows {
     pub rows: Rows,
     /// `matches` is filled in even if it isn't stored.
     pub counts: Vec<Counts>,
-    pub heads: Vec<[Head; 2]>,
+    /// The record of each row's key.
+    pub records: Rows,
     pub key_columns: Vec<ArrayRef>,
     pub value_columns: Vec<ArrayRef>,
 }
 
 impl StoredRows {
-    fn push(&mut self, key: Key<'_>, heads: [Head; 2], row: &[u8], counts: Counts) {
+    fn push(&mut self, key: Key<'_>, record: &[u8], row: &[u8], counts: Counts) {
         self.keys.push(key.bytes, key.hash);
         self.rows.push(row);
         self.counts.push(counts);
-        self.heads.push(heads);
+        self.records.push(record);
     }
 
     pub(in crate::join) fn weights(&self) -> Weights {
@@ -68,24 +70,22 @@ impl Side {
         let (layout, mut slice) = (rows.layout(), StoredRows::default());
         scan_point(shard, heads, |shard, records| {
             for (hash, bytes, value) in records.iter() {
-                let (key, heads) = (Key { bytes, hash }, read_heads(Some(value)));
+                let (key, KeyRecord { heads, inline }) = (Key { bytes, hash }, KeyRecord::read(Some(value)));
                 let (own, matches) = (heads[at], heads[1 - at].weight);
                 if layout.placement == Placement::Counted && own.weight > 0 {
-                    slice.push(key, heads, &[], Counts { weight: own.weight, matches, expiry_us: 0 });
+                    slice.push(key, value, &[], Counts { weight: own.weight, matches, expiry_us: 0 });
                 }
-                // Once more than there are chunks, so that a slice of counted rows ends, too.
+                // The last round is for the rows in the key's record.
                 for chunk in 0..=own.chunks {
                     if slice.counts.len() >= SLICE_ROWS || slice.keys.bytes.len() + slice.rows.byte_len() >= SLICE_BYTES {
                         flush(shard, std::mem::take(&mut slice))?;
                     }
-                    if chunk < own.chunks {
-                        let table = rows.open(shard);
-                        for row in layout.rows(rows.read(table, key, chunk)) {
-                            let counts = if layout.counts_matches { row.counts } else { Counts { matches, ..row.counts } };
-                            slice.push(key, heads, row.bytes, counts);
-                        }
-                        make_room_if_full(shard)?;
+                    let table = rows.open(shard);
+                    for row in layout.rows(if chunk < own.chunks { rows.read(table, key, chunk) } else { inline[at] }) {
+                        let counts = if layout.counts_matches { row.counts } else { Counts { matches, ..row.counts } };
+                        slice.push(key, value, row.bytes, counts);
                     }
+                    make_room_if_full(shard)?;
                 }
             }
             Ok(())
@@ -108,7 +108,7 @@ impl Side {
     /// Stores rows of the side's predecessor, which had stamped them if `were_stamped`.
     pub(in crate::join) fn put_converted(
         &mut self,
-        (at, heads): (usize, TableId),
+        (at, heads, packs): (usize, TableId, bool),
         (map, reshape): (&ColumnMap, &Reshape),
         stored: &StoredRows,
         were_stamped: bool,
@@ -119,7 +119,7 @@ impl Side {
         self.texts.encode(&batch, shard, &mut self.unstamped)?;
         let passes = map.filter.as_ref().map(|filter| passing(filter, batch)).transpose()?;
         let kept: Vec<usize> = (0..count).filter(|row| passes.as_ref().is_none_or(|passes| passes[*row])).collect();
-        let mut rows = Rows::default();
+        let (mut rows, mut copy) = (Rows::default(), Vec::new());
         for same in kept.chunk_by(|a, b| stored.keys.key(*a) == stored.keys.key(*b)) {
             rows.clear();
             for row in same {
@@ -128,7 +128,10 @@ impl Side {
                 rows.push(concat(&mut self.name, &[self.unstamped.row(*row), stamp]));
             }
             let key = Key::of(&stored.keys, same[0]);
-            let mut head = read_heads(shard.point(heads, HEADS_BYTES).get(key.hash, key.bytes))[at];
+            let found = shard.point(heads, HEADS_BYTES).get(key.hash, key.bytes);
+            let mut record = KeyRecord::read(found.map(|bytes| concat(&mut copy, &[bytes])));
+            let mut head = record.heads[at];
+            concat(&mut self.inline, &[record.inline[at]]);
             let counted = rows.iter().zip(same.iter().map(|row| stored.counts[*row]));
             if self.appends() {
                 let table = self.rows.open(shard);
@@ -136,7 +139,13 @@ impl Side {
             } else {
                 counted.for_each(|(row, counts)| self.merge(shard, key, &mut head, row, counts));
             }
-            shard.point(heads, HEADS_BYTES).change(key.hash, key.bytes, |value, _| head.write(&mut value[at * Head::BYTES..]));
+            let table = shard.point(heads, HEADS_BYTES);
+            if packs {
+                (record.heads[at], record.inline[at]) = (head, self.inline.as_slice());
+                table.put(key.hash, key.bytes, record.pack(&mut self.name));
+            } else {
+                table.change(key.hash, key.bytes, |value, _| head.write(&mut value[at * Head::BYTES..]));
+            }
             make_room_if_full(shard)?;
         }
         Ok(())
@@ -145,7 +154,11 @@ impl Side {
     /// Adds a row to a hashed or counted table. Rows that have become equal expire with the newest of them.
     fn merge(&mut self, shard: &mut Shard, key: Key<'_>, head: &mut Head, row: &[u8], mut counts: Counts) {
         let table = self.rows.open(shard);
-        let before = self.rows.get(table, key, *head, row);
+        let before = if self.is_inline(*head) {
+            self.rows.layout().find(&self.inline, row)
+        } else {
+            self.rows.get(table, key, *head, row)
+        };
         counts.weight += before.weight;
         if self.ttl_us.is_some() {
             let name = concat(&mut self.name, &[&key::hash(row).to_le_bytes(), key.bytes]);
@@ -155,8 +168,7 @@ impl Side {
             }
             self.expiry.set(shard, counts.expiry_us, key.hash, name, &[]);
         }
-        let table = self.rows.open(shard);
-        self.rows.set(table, key, head, row, counts);
+        self.set(shard, key, head, row, counts);
     }
 
     pub(in crate::join) fn stamps_rows(&self) -> bool {
