@@ -3,6 +3,7 @@
 //! If an expression fails on a batch (`1/0`, a bad cast, an overflow), the batch is bisected to isolate the failing rows; these
 //! go to the node's row policy, the others continue. DataFusion would fail the whole batch.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use arrow::compute::{FilterBuilder, is_not_null, prep_null_mask_filter};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::split_conjunction;
 use datafusion::physical_plan::PhysicalExpr;
 
@@ -81,7 +83,15 @@ impl Step {
 /// Computes one column per expression with the vector kernels.
 #[doc(hidden)]
 pub fn evaluate_all(exprs: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Result<Vec<ArrayRef>, DataFusionError> {
-    exprs.iter().map(|expr| expr.evaluate(rows)?.into_array(rows.num_rows())).collect()
+    let mut columns = Vec::with_capacity(exprs.len());
+    for expr in exprs {
+        // For batches of one row, evaluating plain columns would be a large part of a chain's time.
+        columns.push(match expr.downcast_ref::<Column>().and_then(|column| rows.columns().get(column.index())) {
+            Some(column) => column.clone(),
+            None => expr.evaluate(rows)?.into_array(rows.num_rows())?,
+        });
+    }
+    Ok(columns)
 }
 
 /// Computes the expressions of one step, with compiled code where it can. All cores share it.
@@ -225,8 +235,7 @@ impl FusedChain {
 
     /// Steps without an entry in `evaluators` use the kernels.
     fn run(&self, batch: &DeltaBatch, evaluators: &[Option<Arc<dyn Evaluator>>]) -> Result<DeltaBatch, DataFusionError> {
-        let mut rows = batch.rows.clone();
-        let mut weights = batch.weights.clone();
+        let (mut rows, mut weights) = (Cow::Borrowed(&batch.rows), batch.weights.clone());
         for (at, step) in self.steps.iter().enumerate() {
             let columns = match evaluators.get(at) {
                 Some(Some(evaluator)) => evaluator.evaluate(&rows),
@@ -244,15 +253,16 @@ impl FusedChain {
                         .first()
                         .and_then(AsArray::as_boolean_opt)
                         .ok_or_else(|| DataFusionError::Internal("a filter is not boolean".into()))?;
-                    (rows, weights) = filter(&rows, &weights, mask, keep, schema)?;
+                    let passed = filter(&rows, &weights, mask, keep, schema)?;
+                    (rows, weights) = (Cow::Owned(passed.0), passed.1);
                 }
-                Step::Project { schema, .. } => rows = assemble(schema, columns?, rows.num_rows())?,
+                Step::Project { schema, .. } => rows = Cow::Owned(assemble(schema, columns?, rows.num_rows())?),
             }
             if rows.num_rows() == 0 {
                 return Ok(DeltaBatch::append(RecordBatch::new_empty(self.output.clone())));
             }
         }
-        Ok(DeltaBatch::new(rows, weights))
+        Ok(DeltaBatch::new(rows.into_owned(), weights))
     }
 
     /// Bisects a failing batch to isolate the bad rows, with the kernels alone. O(bad · log rows) evaluations.

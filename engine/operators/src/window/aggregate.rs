@@ -341,13 +341,15 @@ impl WindowAggregate {
             let at = ends.partition_point(|end| *end <= *added);
             let (target, from, to) = (&targets[at], *added, ends[at].min(end));
             let keys = some(keys, if *has_one_key { 0..1 } else { from..to });
-            let rows = DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from));
+            let part = (to - from < batch.num_rows())
+                .then(|| DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from)));
+            let rows = part.as_ref().unwrap_or(batch);
             let table = self.panes.pane(cx.shard, PaneKind::Pane, target.span, target.keep_until_us).table;
             let access = if is_partial(&rows.rows) { Access::Merge } else { Access::Add(&rows.rows) };
             if !self.aggregates.load(cx, table, &keys, access)? {
                 return Ok(if from == first { Progress::Waiting } else { Progress::More });
             }
-            self.accumulate(target, &keys, &rows, cx.shard)?;
+            self.accumulate(target, &keys, rows, cx.shard)?;
             if let Layout::Slices(_) = self.layout {
                 self.firing.due_with(target);
             }

@@ -22,7 +22,7 @@ use crate::key::Keys;
 use crate::state::loading::{has_spilled, scan_keys};
 use crate::touched::Touched;
 use crate::types::data_type_name;
-use crate::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
+use crate::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// The fixed cost of an action, which bounds a call even with many tiny windows.
 const ACTION_ROWS: usize = 32;
@@ -73,6 +73,18 @@ struct Rows {
     after: Vec<u8>,
     gaps: Gaps,
     are_changes: bool,
+}
+
+impl Rows {
+    /// Keeps the buffers, unless long keys have made them large.
+    fn emptied(mut self) -> Self {
+        self.keys.clear();
+        self.keys.bytes.shrink_to(SLICE_BYTES);
+        self.windows.clear();
+        self.before.clear();
+        self.after.clear();
+        Self { gaps: Gaps::default(), ..self }
+    }
 }
 
 fn push_key(keys: &mut Keys, key: &[u8], hash: u64) {
@@ -421,12 +433,12 @@ impl WindowAggregate {
 
     /// Emits the collected rows, then frees what only they referred to.
     fn flush(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let rows = std::mem::take(&mut self.firing.rows);
-        self.firing.rows.are_changes = rows.are_changes;
-        if !rows.windows.is_empty() {
+        if !self.firing.rows.windows.is_empty() {
+            let rows = std::mem::take(&mut self.firing.rows);
             self.emit_rows(&rows, cx, out)?;
+            self.firing.rows = rows.emptied();
         }
-        for after in std::mem::take(&mut self.firing.after) {
+        for after in self.firing.after.drain(..) {
             match after {
                 After::Forget { table, records } => self.aggregates.forget(cx.shard, table, &records),
                 After::Remove { table, dead } => {
@@ -486,13 +498,16 @@ impl WindowAggregate {
             return Ok(());
         }
         let weights = if rows.are_changes { Weights::from_vec(weights) } else { Weights::Ones(indices.len()) };
-        let windows: Vec<Window> = indices.iter().map(|i| rows.windows[*i as usize % count]).collect();
         let all = !rows.are_changes && indices.len() == count;
-        let of_key: UInt32Array = indices.iter().map(|i| i % count as u32).collect();
-        let of_result = UInt32Array::from(indices);
-        let pick = |column: &ArrayRef, which: &UInt32Array| if all { Ok(column.clone()) } else { take(column, which, None) };
+        let windows =
+            if all { &rows.windows } else { &Vec::from_iter(indices.iter().map(|i| rows.windows[*i as usize % count])) };
+        let of_key = (!all).then(|| UInt32Array::from_iter_values(indices.iter().map(|i| i % count as u32)));
+        let of_result = (!all).then(|| UInt32Array::from(indices));
+        let pick = |column: &ArrayRef, which: &Option<UInt32Array>| {
+            which.as_ref().map_or_else(|| Ok(column.clone()), |which| take(column, which, None))
+        };
         let keys = keys.iter().map(|column| pick(column, &of_key));
-        let windows = window_columns(&self.window_type, &windows).into_iter().map(Ok);
+        let windows = window_columns(&self.window_type, windows).into_iter().map(Ok);
         let results = evaluated.columns.iter().map(|column| pick(column, &of_result));
         let columns: Result<Vec<ArrayRef>, _> = keys
             .chain(windows)

@@ -144,9 +144,9 @@ impl Panes {
     }
 
     fn write(&self, shard: &mut Shard, kind: PaneKind, span: Window, pane: &Pane) {
-        let mut value = pane.table.0.to_be_bytes().to_vec();
-        value.extend_from_slice(&time_to_ordered(pane.keep_until_us).to_be_bytes());
-        value.push(u8::from(pane.fired));
+        let mut value = [u8::from(pane.fired); 17];
+        value[..8].copy_from_slice(&pane.table.0.to_be_bytes());
+        value[8..16].copy_from_slice(&time_to_ordered(pane.keep_until_us).to_be_bytes());
         shard.ordered(self.directory).put(&key(kind, span), &value);
     }
 

@@ -307,12 +307,17 @@ impl Core {
         let mut at = self.nodes.len();
         while at > 0 && steps < STEPS_MAX {
             at -= 1;
-            if self.step(at)? == Stepped::Worked {
+            if self.has_work(at) && self.step(at)? == Stepped::Worked {
                 steps += 1;
                 at = self.exchange.last_reader(at).unwrap_or(at) + 1;
             }
         }
         Ok(steps > 0)
+    }
+
+    fn has_work(&self, at: usize) -> bool {
+        let node = &self.nodes[at];
+        !self.inboxes[at].is_empty() || node.firing.is_some() || node.held.is_some() || !node.backfill.is_done()
     }
 
     fn has_room(&mut self, at: usize) -> bool {
@@ -348,7 +353,7 @@ impl Core {
             return self.feed_backfill(at);
         }
         let node = &mut self.nodes[at];
-        if node.done || node.firing.is_none() && node.held.is_none() && self.inboxes[at].is_empty() {
+        if node.done {
             return Ok(Stepped::Nothing);
         }
         if node.held.is_some() {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayData, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, FixedSizeListArray, GenericByteArray, LargeListArray,
-    ListArray, MapArray, NullArray, OffsetSizeTrait, StructArray, make_array,
+    ArrayData, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, Decimal128Array, FixedSizeListArray, GenericByteArray,
+    Int64Array, LargeListArray, ListArray, MapArray, NullArray, OffsetSizeTrait, StructArray, make_array,
 };
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
 use arrow::compute::cast;
@@ -30,7 +30,7 @@ struct Nulls {
 
 impl Nulls {
     /// Takes the varint that a value begins with; `None` for NULL, which is recorded.
-    #[inline]
+    #[inline(always)]
     fn head(&mut self, row: usize, bytes: &mut &[u8]) -> Result<Option<u64>> {
         let head = varint::read(bytes).ok_or_else(damaged)?;
         if head.is_none() {
@@ -39,6 +39,7 @@ impl Nulls {
         Ok(head)
     }
 
+    #[inline(never)]
     fn note(&mut self, row: usize) {
         let all_valid = || {
             let mut valid = BooleanBufferBuilder::new(self.rows);
@@ -81,8 +82,20 @@ fn column(data_type: &DataType, rows: &mut [&[u8]], texts: &Rows) -> Result<Arra
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) | DataType::Map(item, _) => {
             lists(data_type, item, rows, nulls, texts)
         }
+        // The commonest types skip the checks and the copy of `numbers`.
+        DataType::Int64 => Ok(Arc::new(Int64Array::new(heads(rows, nulls, unzigzag)?.into(), nulls.finish()))),
+        DataType::Decimal128(..) => Ok(Arc::new(decimals(rows, nulls)?.with_data_type(data_type.clone()))),
         _ => numbers(data_type, rows, nulls),
     }
+}
+
+fn decimals(rows: &mut [&[u8]], nulls: &mut Nulls) -> Result<Decimal128Array> {
+    let mut values = vec![0_i128; rows.len()];
+    for (row, (bytes, value)) in rows.iter_mut().zip(&mut values).enumerate() {
+        let Some(head) = nulls.head(row, bytes)? else { continue };
+        *value = i128::from(unzigzag(head)) ^ (i128::from(unzigzag(take_varint(bytes).ok_or_else(damaged)?)) << 64);
+    }
+    Ok(Decimal128Array::new(values.into(), nulls.finish()))
 }
 
 /// Decodes values that consist of just a varint.

@@ -1,6 +1,6 @@
 //! Encodes columns to rows, in one pass. Short values are stored as whole words, whose excess bytes the next value overwrites.
 
-use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, GenericByteArray};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, GenericByteArray, downcast_primitive_array};
 use arrow::buffer::{Buffer, NullBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{ArrowNativeType, ByteArrayType, DataType};
@@ -191,8 +191,9 @@ fn numbers(array: &ArrayRef) -> Result<Values> {
         Values::Numbers(bytes.as_chunks::<N>().0.iter().map(|value| number(*value)).collect())
     }
     let width = array.data_type().primitive_width().ok_or_else(|| Diagnostic::internal(array.data_type()))?;
-    let data = array.to_data();
-    let bytes = &data.buffers()[0].as_slice()[data.offset() * width..][..data.len() * width];
+    let array = array.as_ref();
+    let bytes =
+        downcast_primitive_array!(array => array.values().inner().as_slice(), other => return Err(Diagnostic::internal(other)));
     Ok(match (array.data_type(), width) {
         (DataType::Float32, _) => each(bytes, |value| u32::from_be_bytes(value).into()),
         (DataType::Float64, _) => each(bytes, u64::from_be_bytes),
