@@ -64,7 +64,7 @@ pub const SETTINGS: &[OptionSpec] = &[
     OptionSpec::new(version::SETTING, OptionType::Integer)
         .doc("Version of the planner's rules, 1 to 3. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest."),
     OptionSpec::new("source.project", OptionType::Bool).default("true")
-        .doc("Whether sources decode only the columns and rows that the job reads. Set to false to measure the saving."),
+        .doc("Whether sources skip unread columns, and the texts of rows that a filter drops. Set to false to measure the saving."),
     OptionSpec::new(functions::SETTING, OptionType::Choice(&["postgresql", "flink"])).default("postgresql")
         .doc("Whose result a function has where PostgreSQL and Flink differ, as for concat, log and CAST. It applies to the statements after it."),
     OptionSpec::new("state.directory", OptionType::Text)
