@@ -88,6 +88,36 @@ fn a_subquery_on_a_key_is_tested_before_the_joins_of_its_table() {
     assert_eq!(run.view("v"), ["1 7", "1 8"]);
 }
 
+/// The first two tables of the subquery have no equality.
+const NESTED: &str = "
+    SELECT p + 3 AS id, q + 5 AS n FROM (SELECT b.country AS c, b.id AS p, s.id AS q, buyer, seller FROM b, s, x) t
+    WHERE p = buyer AND q = seller AND c > q";
+
+#[test]
+fn no_order_of_from_gives_a_cross_join_if_equalities_connect_the_tables() {
+    let has_cross_join = |sql: &str| planned(sql).explain(ExplainFormat::Text).contains("CrossJoin");
+    assert!(has_cross_join(&format!("SET 'plan.version' = '2'; {NESTED}")));
+    for from in ["b, s, x", "s, b, x", "b, x, s"] {
+        assert!(!has_cross_join(&NESTED.replace("b, s, x", from)), "{from}");
+    }
+}
+
+#[test]
+fn joins_that_a_new_job_would_move_keep_their_rows_in_an_upgrade() {
+    let of_key = "SELECT b.country AS id, x.seller + 5 AS n FROM x JOIN b ON x.buyer = b.id WHERE b.id IN (SELECT id - 1 FROM s)";
+    for (query, first) in [NESTED, of_key].iter().flat_map(|query| ["", "SET 'plan.version' = '2';"].map(|first| (query, first)))
+    {
+        let (job, sql) = (EditedJob::new(&[]), format!("{TABLES} CREATE MATERIALIZED VIEW v AS {query}"));
+        let run = job.start(&format!("{first} {sql}"), 2);
+        run.insert("b", &[json!({ "id": 1, "country": 4 })]);
+        run.insert("s", &[json!({ "id": 2, "country": 7 }), json!({ "id": 3, "country": 9 })]);
+        run.stop();
+        let run = job.start(&sql, 1);
+        run.insert("x", &[json!({ "buyer": 1, "seller": 2 })]);
+        assert_eq!(run.view("v"), ["4 7"], "{first} {query}");
+    }
+}
+
 #[test]
 fn only_a_job_whose_order_changes_needs_plan_version_3() {
     assert_eq!(planned(SALES).version().number(), 3);

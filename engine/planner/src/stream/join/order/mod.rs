@@ -151,6 +151,13 @@ impl<'a, 't> Orderer<'a, 't> {
             };
             return plan.map_children(|input| self.visit(input, read.as_ref()));
         }
+        if let Some((region, steps)) = Region::with_avoidable_cross_joins(&plan, &self.tables)
+            && !region.joins().any(|join| self.expires(join))
+            && self.builder.uses(PlanRule::JoinOrder)
+        {
+            let connected = region.rebuild(&steps, needed_columns(&plan, read))?;
+            return Ok(Transformed::yes(self.visit(connected, None)?.data));
+        }
         self.visit_inputs(plan)?.transform_data(|plan| {
             let ordered = match Region::of(&plan, &self.tables) {
                 Some(region) => self.order(&region, &plan, read).map_err(external)?,
@@ -191,9 +198,7 @@ impl<'a, 't> Orderer<'a, 't> {
         let best = best.filter(|steps| !is_written_allowed || search.is_better(steps, &as_written));
         let best = best.filter(|steps| steps.iter().any(|step| !as_written.contains(step)));
         let best = best.filter(|_| !hinted.is_empty() || self.builder.uses(PlanRule::JoinOrder));
-        // The written result also has the keys of its last join, which another order need not carry that far.
-        let columns = written.schema().columns().into_iter().enumerate();
-        let needed = Vec::from_iter(columns.filter(|(at, _)| read.is_none_or(|read| read.contains(at))).map(|(_, it)| it));
+        let needed = needed_columns(written, read);
         let ordered = best.as_ref().map(|steps| region.rebuild(steps, needed.clone())).transpose();
         let ordered = ordered.map_err(|e| self.builder.refuse(&e))?;
 
@@ -292,6 +297,12 @@ impl<'a, 't> Orderer<'a, 't> {
         }
         Ok(steps)
     }
+}
+
+/// The written result also has the keys of its last join, which another order need not carry that far.
+fn needed_columns(written: &LogicalPlan, read: Option<&BTreeSet<usize>>) -> Vec<Column> {
+    let columns = written.schema().columns().into_iter().enumerate();
+    columns.filter(|(at, _)| read.is_none_or(|read| read.contains(at))).map(|(_, it)| it).collect()
 }
 
 fn not_movable() -> Diagnostic {

@@ -16,13 +16,27 @@ use crate::optimize::join_condition::{Condition, equality};
 
 /// Whether `plan` is a join of a region, or only selects columns of one.
 pub(super) fn is_part(plan: &LogicalPlan, tables: &Tables<'_>) -> bool {
+    // A join without a key limits the rows of its sides.
+    join_of(plan).is_some_and(|join| is_movable(join, tables) && has_key(join))
+}
+
+/// The join that `plan` is, or whose columns it only selects.
+fn join_of(plan: &LogicalPlan) -> Option<&Join> {
     match plan {
-        LogicalPlan::Projection(projection) => {
-            projection.expr.iter().all(|expr| matches!(expr, Expr::Column(_))) && is_part(&projection.input, tables)
+        LogicalPlan::Projection(projection) if projection.expr.iter().all(|expr| matches!(expr, Expr::Column(_))) => {
+            join_of(&projection.input)
         }
-        LogicalPlan::Join(join) => join.join_type == JoinType::Inner && has_movable_condition(join, &join.schema, tables),
-        _ => false,
+        LogicalPlan::Join(join) => Some(join),
+        _ => None,
     }
+}
+
+fn has_key(join: &Join) -> bool {
+    Condition::of(join).is_ok_and(|condition| !condition.null_safe.is_empty())
+}
+
+fn is_movable(join: &Join, tables: &Tables<'_>) -> bool {
+    join.join_type == JoinType::Inner && has_movable_condition(join, &join.schema, tables)
 }
 
 /// `pairs` has the columns of both sides.
@@ -37,8 +51,6 @@ pub(super) fn has_movable_condition(join: &Join, pairs: &DFSchema, tables: &Tabl
     join.null_equality == NullEquality::NullEqualsNothing
         // In another order, a condition is computed for other rows.
         && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || can_fail(expr, pairs))
-        // A join without a key limits the rows of its sides.
-        && Condition::of(join).is_ok_and(|condition| !condition.null_safe.is_empty())
         && ![&join.left, &join.right].into_iter().any(compares_time)
 }
 
@@ -96,22 +108,37 @@ type Conditions = (Vec<(Expr, Expr)>, Option<Expr>);
 impl<'p> Region<'p> {
     /// The region that ends in the join `plan`. `None` if it is too large, or if its inputs have columns of the same name.
     pub(super) fn of(plan: &'p LogicalPlan, tables: &Tables<'_>) -> Option<Self> {
+        Self::of_joins(plan, &|join| is_movable(join, tables) && has_key(join))
+    }
+
+    /// Likewise with its cross joins, and an order that needs none of them. `None` if it has none, or if there is no such order.
+    ///
+    /// The optimizer leaves them where the equalities are outside the query that lists the tables, as after decorrelation.
+    pub(super) fn with_avoidable_cross_joins(plan: &'p LogicalPlan, tables: &Tables<'_>) -> Option<(Self, Vec<Step>)> {
+        let region = Self::of_joins(plan, &|join| is_movable(join, tables)).filter(|region| !region.joins().all(has_key))?;
+        let is_keyed = |step: &Step| region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, *step));
+        let (mut joined, mut steps) = (1, Vec::new());
+        while steps.len() < region.written.len() {
+            let step = (0..region.inputs.len()).map(|input| [joined, 1 << input & !joined]).find(is_keyed)?;
+            joined |= step[1];
+            steps.push(step);
+        }
+        (steps != region.steps()).then_some((region, steps))
+    }
+
+    fn of_joins(plan: &'p LogicalPlan, includes: &dyn Fn(&Join) -> bool) -> Option<Self> {
         let LogicalPlan::Join(join) = plan else { return None };
         let mut region = Self::default();
-        region.add_join(join, tables)?;
+        region.add_join(join, includes)?;
         let fields = region.inputs.iter().flat_map(|input| input.schema().iter());
         let all =
             DFSchema::new_with_metadata(fields.map(|(table, field)| (table.cloned(), field.clone())).collect(), HashMap::new());
         all.and_then(|all| all.check_names()).is_ok().then_some(region)
     }
 
-    fn add_side(&mut self, side: &'p Arc<LogicalPlan>, tables: &Tables<'_>) -> Option<Inputs> {
-        if is_part(side, tables) {
-            return match side.as_ref() {
-                LogicalPlan::Join(join) => self.add_join(join, tables),
-                LogicalPlan::Projection(projection) => self.add_side(&projection.input, tables),
-                _ => None,
-            };
+    fn add_side(&mut self, side: &'p Arc<LogicalPlan>, includes: &dyn Fn(&Join) -> bool) -> Option<Inputs> {
+        if let Some(join) = join_of(side).filter(|join| includes(join)) {
+            return self.add_join(join, includes);
         }
         let input = self.inputs.len();
         self.inputs.push(side);
@@ -119,8 +146,8 @@ impl<'p> Region<'p> {
         Inputs::checked_shl(1, input as u32)
     }
 
-    fn add_join(&mut self, join: &'p Join, tables: &Tables<'_>) -> Option<Inputs> {
-        let step = [self.add_side(&join.left, tables)?, self.add_side(&join.right, tables)?];
+    fn add_join(&mut self, join: &'p Join, includes: &dyn Fn(&Join) -> bool) -> Option<Inputs> {
+        let step = [self.add_side(&join.left, includes)?, self.add_side(&join.right, includes)?];
         let mut written = Written { join, step, equalities: Vec::new(), others: Vec::new(), keys: Vec::new() };
         for (left, right) in &join.on {
             let sides = [self.read_by(left)?, self.read_by(right)?];

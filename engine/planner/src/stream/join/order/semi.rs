@@ -42,7 +42,7 @@ impl Orderer<'_, '_> {
         }
         let compared = Vec::from_iter(Condition::of(semi).ok()?.keys[0].iter().filter_map(|key| exact_column(key, schema)));
         let has_key = self.tables.facts(plan).keys.iter().any(|key| key.iter().all(|column| compared.contains(column)));
-        (has_key && hint_of(plan).is_none())
+        (has_key && !compared.is_empty() && hint_of(plan).is_none())
             .then(|| LogicalPlan::Join(Join { left: Arc::new(plan.clone()), schema: schema.clone(), ..semi.clone() }))
     }
 }
