@@ -136,16 +136,7 @@ fn two_digits(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Days since 1970-01-01 of a date of the proleptic Gregorian calendar (Howard Hinnant's `days_from_civil`).
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-}
-
-/// The inverse of [`days_from_civil`].
+/// The date of the proleptic Gregorian calendar, from days since 1970-01-01 (Howard Hinnant's `civil_from_days`).
 fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -159,20 +150,30 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
 
 /// `yyyy-MM-dd`, years 0000 to 9999, as days since 1970-01-01.
 pub fn parse_date(text: &str) -> Result<i32, Misfit> {
-    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text.as_bytes() else { return Err(Misfit::Type) };
-    let part = |bytes: &[u8]| two_digits(bytes).ok_or(Misfit::Type);
-    let (year, month, day) = (part(&[y1, y2])? * 100 + part(&[y3, y4])?, part(&[m1, m2])?, part(&[d1, d2])?);
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let length = match month {
-        4 | 6 | 9 | 11 => 30,
-        2 => 28 + i64::from(leap),
-        1..=12 => 31,
-        _ => return Err(Misfit::Range),
-    };
-    if !(1..=length).contains(&day) {
+    days_of_date(text.as_bytes())
+}
+
+/// [`parse_date`] for bytes. No branch depends on which valid date it is, as it would often be mispredicted.
+#[inline]
+pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
+    const DAYS_BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
+    const DAYS_BEFORE_1970: i32 = 719_528;
+    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text else { return Err(Misfit::Type) };
+    let part = |a: u8, b: u8| two_digits(&[a, b]).map(|number| number as u32).ok_or(Misfit::Type);
+    let (year, month, day) = (part(y1, y2)? * 100 + part(y3, y4)?, part(m1, m2)? as usize, part(d1, d2)?);
+    if !(1..=12).contains(&month) {
         return Err(Misfit::Range);
     }
-    i32::try_from(days_from_civil(year, month, day)).map_err(|_| Misfit::Range)
+    let days_before = |month: usize| {
+        let februaries = year + u32::from(month > 2);
+        let leap_days = februaries.div_ceil(4) - februaries.div_ceil(100) + februaries.div_ceil(400);
+        year * 365 + leap_days + DAYS_BEFORE_MONTH[month - 1]
+    };
+    let first = days_before(month);
+    if day == 0 || first + day > days_before(month + 1) {
+        return Err(Misfit::Range);
+    }
+    Ok((first + day - 1) as i32 - DAYS_BEFORE_1970)
 }
 
 /// `HH:mm:ss` with up to 9 digits of a second's fraction, as microseconds of the day; digits after the sixth are cut off. `HH:mm`
@@ -483,6 +484,15 @@ mod tests {
             write_date(i64::from(days), &mut text);
             prop_assert_eq!(&text, &date.format("%Y-%m-%d").to_string());
             prop_assert_eq!(parse_date(&text), Ok(days));
+        }
+
+        #[test]
+        fn only_days_that_exist_are_dates(century in 0..100, year in 0..5) {
+            let year = century * 100 + year;
+            for (month, day) in (0..14).flat_map(|month| [0, 1, 28, 29, 30, 31, 32].map(|day| (month, day))) {
+                let exists = chrono::NaiveDate::from_ymd_opt(year, month, day).is_some();
+                prop_assert_eq!(parse_date(&format!("{year:04}-{month:02}-{day:02}")).is_ok(), exists);
+            }
         }
 
         #[test]

@@ -72,6 +72,16 @@ mod x86 {
             }
         }
 
+        /// A bit for each byte that is no digit.
+        #[inline(always)]
+        pub fn non_digits(self, bytes: &[u8; LANES]) -> u32 {
+            // SAFETY: the CPU has AVX2, there are 32 bytes, and the load needs no alignment.
+            unsafe {
+                let digits = _mm256_sub_epi8(_mm256_loadu_si256(bytes.as_ptr().cast()), _mm256_set1_epi8(b'0' as i8));
+                _mm256_movemask_epi8(_mm256_adds_epu8(digits, _mm256_set1_epi8(118))) as u32
+            }
+        }
+
         /// How many digits `bytes` begin with, and their value.
         #[inline(always)]
         pub fn digits(self, bytes: &[u8; 16]) -> (usize, i64) {
@@ -108,6 +118,10 @@ impl Vector {
     }
 
     pub fn classes(self, _bytes: &[u8; LANES]) -> Classes {
+        match self {}
+    }
+
+    pub fn non_digits(self, _bytes: &[u8; LANES]) -> u32 {
         match self {}
     }
 

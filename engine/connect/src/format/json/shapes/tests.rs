@@ -21,7 +21,7 @@ const RECORDS: usize = 200;
 const RECORD_BYTES_MAX: usize = 1500;
 const NAMES: [&str; 14] =
     ["k", "i", "b", "s", "t", "f", "r", "d", "w", "day", "ts", "at", "x", "an_unknown_name_that_is_longer_than_one_step"];
-const ODD_VALUES: &str = r#"null nul true falsey 0 -0 - 01 -01 1. .5 1.0 1e2 1E-2 1e999 1e39 128 -129 2147483648 999.995 1000 0.001 -0.5 00.5
+const ODD_VALUES: &str = r#"null nul true falsey 0 -0 - 01 -01 1. .5 1.0 1e2 1E-2 1e999 1e39 128 -129 2147483648 999.995 1000 0.001 -0.5 00.5 -.5 --1 1.2.3
     9223372036854775807 9223372036854775808 -9223372036854775808 1234567890123456 123456789012345678901234567890123456 0.12345678901234567
     "" "1" "1234" "1.5" "1.5x" "BNI=" "NaN" "2023-02-29" "2024-02-29Z" "2024-01-01T00:00:00Z" "\ud800" "\x" "\u0061" [] [1,"a"] {} {"k":1}
     "__debezium_unavailable_value" "{__debezium_unavailable_value}" "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==""#;

@@ -87,6 +87,9 @@ impl Conversion {
         if let Self::Decimal { precision, scale } = *self {
             return decimal(vector, rest, precision, scale).filter(|(_, length)| rest[*length] == b'"');
         }
+        if let (Self::Date, [date @ .., b'"']) = (self, chunk::<11>(rest, 0)) {
+            return Some((scalar::days_of_date(date).ok()?.into(), date.len()));
+        }
         let (length, Escapes::None) = strings::measure(vector, rest)? else { return None };
         self.parse(std::str::from_utf8(&rest[..length]).ok()?)
     }
@@ -153,14 +156,15 @@ fn decimal(vector: Vector, rest: &[u8], precision: u8, scale: i8) -> Read {
 /// The length of any number, `true`, `false` or `null`.
 #[inline(always)]
 pub fn skip_unquoted(vector: Vector, rest: &[u8]) -> Option<usize> {
-    if let Some((_, mut length)) = integer(vector, rest) {
-        if rest[length] == b'.'
-            && let (count @ 1..16, _) = vector.digits(chunk(rest, length + 1))
-        {
-            length += 1 + count;
-        }
-        if matches!(rest[length], b',' | b'}') {
-            return Some(length);
+    // One comparison finds the ends of the whole part and of the fraction.
+    let sign = usize::from(rest[0] == b'-');
+    let others = vector.non_digits(chunk(rest, 0)) & !(sign as u32);
+    let (point, end) = (others.trailing_zeros() as usize, (others & others.wrapping_sub(1)).trailing_zeros() as usize);
+    if (point == sign + 1) | ((point > sign) & (rest[sign] != b'0')) {
+        match rest[point] {
+            b',' | b'}' => return Some(point),
+            b'.' if end > point + 1 && matches!(rest[end], b',' | b'}') => return Some(end),
+            _ => {}
         }
     }
     match rest {
