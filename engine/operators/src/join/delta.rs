@@ -75,9 +75,11 @@ impl Group {
     /// Copies the key's record.
     #[inline]
     pub(super) fn read(&mut self, record: Option<&[u8]>, inline: &mut Vec<u8>) {
-        let record = KeyRecord::read(record);
-        self.heads = record.heads;
-        (0..2).for_each(|side| self.set_inline(side, record.inline[side], inline));
+        let Some(record) = record else { return };
+        KeyRecord::for_each_side(record, |side, head, entries| {
+            self.heads[side] = head;
+            self.set_inline(side, entries, inline);
+        });
     }
 }
 

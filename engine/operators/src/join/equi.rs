@@ -32,6 +32,13 @@ pub(super) fn step_rows(cx: &OpCx<'_>) -> usize {
     if cx.shard.has_device() { (cx.shard.budget_bytes() / ROW_BUDGET_BYTES).clamp(16, SLICE_ROWS) } else { SLICE_ROWS }
 }
 
+/// How many changes are stored at once. Rows that may be deleted are looked up in one pass and stored in another, so their records
+/// should fit the CPU's second-level cache.
+pub(super) fn stored_rows_max(appends: bool, cx: &OpCx<'_>) -> usize {
+    const CACHED_ROWS: usize = 1024;
+    if appends { step_rows(cx) } else { step_rows(cx).min(CACHED_ROWS) }
+}
+
 /// The next processing stage of the delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -355,7 +362,7 @@ impl Operator for EquiJoin {
     fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         self.sides.iter_mut().for_each(|side| side.start_clock(cx.time_us));
         if self.stage == Stage::Idle {
-            let batch = rest.take_front(front_rows(rest, step_rows(cx)));
+            let batch = rest.take_front(front_rows(rest, stored_rows_max(self.sides[port].appends(), cx)));
             self.begin(port, batch, cx, out)?;
         }
         Ok(match self.advance(cx, out)? {

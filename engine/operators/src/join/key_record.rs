@@ -8,7 +8,7 @@
 //! A side with entries here has no chunks. A table may have records of both forms.
 
 use crate::state::row_table::Head;
-use crate::state::{push_varint, take_small_varint};
+use crate::state::{push_small_varint, take_small_varint};
 
 /// The length of a fixed record, and the table's width.
 pub(super) const HEADS_BYTES: usize = 2 * Head::BYTES;
@@ -25,15 +25,23 @@ pub(super) struct KeyRecord<'r> {
 impl<'r> KeyRecord<'r> {
     #[inline]
     pub(super) fn read(record: Option<&'r [u8]>) -> Self {
-        match record {
-            None => Self::default(),
-            Some(bytes) if bytes.len() == HEADS_BYTES => {
-                Self { heads: [Head::read(bytes), Head::read(&bytes[Head::BYTES..])], inline: [&[]; 2] }
-            }
-            Some(mut bytes) => {
-                let (left, right) = (take_side(&mut bytes).unwrap_or_default(), take_side(&mut bytes).unwrap_or_default());
-                Self { heads: [left.0, right.0], inline: [left.1, right.1] }
-            }
+        let mut read = Self::default();
+        if let Some(record) = record {
+            Self::for_each_side(record, |side, head, entries| (read.heads[side], read.inline[side]) = (head, entries));
+        }
+        read
+    }
+
+    /// Calls `visit` with each side's number, head and entries.
+    #[inline(always)]
+    pub(super) fn for_each_side(record: &'r [u8], mut visit: impl FnMut(usize, Head, &'r [u8])) {
+        let mut rest = record;
+        for side in 0..2 {
+            let (head, entries) = match record.len() {
+                HEADS_BYTES => (Head::read(&record[side * Head::BYTES..]), [].as_slice()),
+                _ => take_side(&mut rest).unwrap_or_default(),
+            };
+            visit(side, head, entries);
         }
     }
 
@@ -42,10 +50,10 @@ impl<'r> KeyRecord<'r> {
     pub(super) fn pack<'b>(&self, buffer: &'b mut Vec<u8>) -> &'b [u8] {
         buffer.clear();
         for (head, entries) in self.heads.iter().zip(self.inline) {
-            push_varint(buffer, head.weight.cast_unsigned());
+            push_small_varint(buffer, head.weight.cast_unsigned());
             if head.weight != 0 {
                 for number in [head.chunks.into(), head.fill.into(), entries.len() as u64] {
-                    push_varint(buffer, number);
+                    push_small_varint(buffer, number);
                 }
                 buffer.extend_from_slice(entries);
             }
@@ -57,7 +65,7 @@ impl<'r> KeyRecord<'r> {
 }
 
 /// `None` if the side has no rows.
-#[inline]
+#[inline(always)]
 fn take_side<'r>(rest: &mut &'r [u8]) -> Option<(Head, &'r [u8])> {
     let weight = take_small_varint(rest).filter(|weight| *weight != 0)?.cast_signed();
     let head = Head { weight, chunks: take_small_varint(rest)? as u32, fill: take_small_varint(rest)? as u32 };

@@ -117,6 +117,7 @@ impl Side {
                 let mut change = delta.changes[change_at];
                 let row = delta.rows.row(change.row as usize);
                 change.stored = match group.heads[delta.side] {
+                    Head { weight: 0, .. } => Counts::default(),
                     head if self.is_inline(head) => self.rows.layout().find(&delta.inline[group.inline(delta.side)], row),
                     head => self.rows.get(self.rows.open(cx.shard), key, head, row),
                 };

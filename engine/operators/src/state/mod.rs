@@ -43,5 +43,5 @@ pub use scan::make_room;
 pub use table_ids::TableIds;
 pub use tables::{TableKind, TableSpec, Tables};
 pub use timers::{Due, Timers};
-pub(crate) use varint::take_small_varint;
+pub(crate) use varint::{push_small_varint, take_small_varint};
 pub use varint::{push_varint, take_varint};

@@ -203,10 +203,10 @@ impl<'c> Iterator for Entries<'c> {
     }
 }
 
-/// Most rows differ in their first byte, which has the low bits of a number. Testing it saves a call.
+/// Most rows differ in their first bytes. Testing them saves a call.
 #[inline(always)]
 pub(crate) fn is_same_row(a: &[u8], b: &[u8]) -> bool {
-    a.first() == b.first() && a == b
+    a.first_chunk::<2>() == b.first_chunk::<2>() && a == b
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<i64> {

@@ -82,3 +82,9 @@ pub(crate) fn take_small_varint(bytes: &mut &[u8]) -> Option<u64> {
     *bytes = rest;
     u64::from(first >> 1).checked_sub(1)
 }
+
+/// Like [`push_varint`], and faster if the number nearly always has one byte.
+#[inline(always)]
+pub(crate) fn push_small_varint(out: &mut Vec<u8>, number: u64) {
+    if number < 127 { out.push(((number as u8 + 1) << 1) | 1) } else { push_varint(out, number) }
+}

@@ -10,7 +10,7 @@ use super::table::IndexTable;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Diagnostic, Result};
 use crate::join::delta::{Change, Delta};
-use crate::join::equi::{front_rows, partition, step_rows};
+use crate::join::equi::{front_rows, partition, stored_rows_max};
 use crate::state::edit::{Verdict, accepted, downcast_mut, require};
 use crate::state::reshape::{Reshape, filtered, passing};
 use crate::state::scan::make_room_if_full;
@@ -58,7 +58,7 @@ impl Index {
     /// Applies a slice from the front of `rest`.
     fn apply(&mut self, rest: &mut DeltaBatch, is_retry: bool, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if self.encoded.is_none() {
-            let changes = rest.take_front(front_rows(rest, step_rows(cx)));
+            let changes = rest.take_front(front_rows(rest, stored_rows_max(self.table.layout.append_only, cx)));
             self.table.encode(&changes.rows, &changes.weights, &mut self.delta)?;
             self.encoded = Some(changes);
         }
