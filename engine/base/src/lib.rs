@@ -8,6 +8,8 @@ pub mod error;
 pub mod ids;
 pub mod key;
 #[doc(hidden)]
+pub mod prefetch;
+#[doc(hidden)]
 pub mod record_stamp;
 pub mod route;
 pub mod row;

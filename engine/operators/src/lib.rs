@@ -39,7 +39,7 @@ pub mod unnest;
 pub mod upsert_normalize;
 pub mod window;
 
-use tiderace_base::{batch, error, ids, key, route, time, types};
+use tiderace_base::{batch, error, ids, key, prefetch, route, time, types};
 use tiderace_connect::{connect, format};
 
 #[doc(hidden)]

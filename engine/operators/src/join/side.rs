@@ -11,7 +11,7 @@ use super::plan::JoinPlan;
 use crate::batch::Weights;
 use crate::error::Result;
 use crate::key::{self, KeyCodec, Keys};
-use crate::state::prefetch::{ROWS_AHEAD, prefetch};
+use crate::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowTable};
 use crate::state::{Consistency, Dictionary, Due, RowFormat, Rows, Tables, Timers};
 use crate::{OpCx, SLICE_BYTES};

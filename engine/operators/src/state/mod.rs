@@ -15,7 +15,6 @@ pub(crate) mod edit;
 pub(crate) mod late_start;
 pub(crate) mod loading;
 pub(crate) mod migrate;
-pub(crate) mod prefetch;
 pub(crate) mod redistribution;
 pub(crate) mod reshape;
 mod row_format;

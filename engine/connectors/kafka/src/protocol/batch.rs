@@ -1,5 +1,7 @@
 //! Record batches of message format 2, read in place.
 
+use tiderace_base::prefetch::prefetch_walk;
+
 use crate::frame::{self, take_array};
 
 /// The base offset and the length, which doesn't count these two.
@@ -116,6 +118,7 @@ impl Header {
     /// Takes the next of this batch's records from `rest`; `None` if it is malformed.
     #[inline(always)]
     pub fn record<'a>(&self, rest: &mut &'a [u8]) -> Option<RawRecord<'a>> {
+        prefetch_walk(rest);
         let record = &mut sized(rest)??;
         let _attributes = record.split_off_first()?;
         let (time_delta, offset_delta) = (varint(record)?, varint(record)?);

@@ -18,7 +18,7 @@ use super::encode::{Column, write_rows};
 use super::{RowFormat, decode};
 use crate::error::Result;
 use crate::key;
-use crate::state::prefetch::{ROWS_AHEAD, prefetch};
+use crate::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::scan::{make_room_if_full, scan_point};
 use crate::state::{Redistribution, Rows, Tables, push_varint, take_varint};
 
@@ -34,6 +34,8 @@ const TRIAL_ROWS: usize = 4096;
 /// A column in which fewer than one text in `REPEATS_PART` repeats isn't looked at for `RESTING_ROWS` rows.
 const REPEATS_PART: usize = 8;
 const RESTING_ROWS: usize = 64 * TRIAL_ROWS;
+/// How many texts are looked up together, so that their cache misses overlap.
+const HASHED_ROWS: usize = 64;
 /// How many texts of a column are remembered by their hashes.
 const SEEN_TEXTS: usize = 1 << 15;
 
@@ -127,12 +129,13 @@ impl Dictionary {
     /// The reference for each row of a column, or 0.
     fn references(&mut self, column: &Column, count: usize, trial: &mut Trial, shard: &mut Shard) -> Vec<u64> {
         trial.seen.resize(SEEN_TEXTS, 0);
-        let mut references = vec![0; count];
+        let (mut references, mut hashes) = (vec![0; count], [0; HASHED_ROWS]);
         for (row, reference) in references.iter_mut().enumerate() {
-            prefetch(column.text((row + ROWS_AHEAD).min(count - 1)));
-            let text = column.text(row);
+            if row % HASHED_ROWS == 0 {
+                self.prepare(column, row..count, &mut hashes);
+            }
+            let (text, hash) = (column.text(row), hashes[row % HASHED_ROWS]);
             if TEXT_BYTES.contains(&text.len()) {
-                let hash = key::hash(text);
                 let tag = (hash >> 48) as u16 | 1;
                 let was_seen = || std::mem::replace(&mut trial.seen[hash as usize % SEEN_TEXTS], tag) == tag;
                 *reference = self.reference(hash, text, was_seen, shard).unwrap_or(0);
@@ -147,6 +150,18 @@ impl Dictionary {
             }
         }
         references
+    }
+
+    /// Hashes the first texts of `rows`, and brings their entries into the cache.
+    fn prepare(&self, column: &Column, rows: std::ops::Range<usize>, hashes: &mut [u64; HASHED_ROWS]) {
+        for (row, hash) in rows.clone().zip(hashes.iter_mut()) {
+            prefetch(column.text((row + ROWS_AHEAD).min(rows.end - 1)));
+            let text = column.text(row);
+            *hash = if TEXT_BYTES.contains(&text.len()) { key::hash(text) } else { 0 };
+        }
+        for number in hashes.iter().take(rows.len()).filter_map(|hash| self.by_hash.get(hash)) {
+            prefetch(self.texts.row(*number as usize));
+        }
     }
 
     /// The reference to a text, which is added if it `repeats` and there is room.

@@ -6,8 +6,8 @@ use arrow::compute::cast;
 use arrow::datatypes::{ArrowNativeType, ByteArrayType, DataType};
 
 use crate::error::{Diagnostic, Result};
+use crate::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::Rows;
-use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::varint::{self, zigzag};
 
 /// The longest string stored inline in its view.

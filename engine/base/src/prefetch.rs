@@ -1,13 +1,22 @@
-//! CPU prefetching of bytes that will be copied soon. The intrinsic requires `unsafe`.
+//! CPU prefetching of bytes that will be read soon. The intrinsic requires `unsafe`.
 
 /// How many rows ahead a copy loop prefetches.
-pub(crate) const ROWS_AHEAD: usize = 12;
+pub const ROWS_AHEAD: usize = 12;
 
 /// Prefetches up to 192 bytes; the hardware prefetcher handles the rest. No branch depends on the length.
 #[inline(always)]
-pub(crate) fn prefetch(bytes: &[u8]) {
+pub fn prefetch(bytes: &[u8]) {
     for at in [0, 64, 128, 192] {
         line(bytes.as_ptr().wrapping_add(bytes.len().min(at)));
+    }
+}
+
+/// For a walk over short records, where each length must be read to find the next: prefetches a few records further on in `rest`.
+#[inline(always)]
+pub fn prefetch_walk(rest: &[u8]) {
+    const BYTES_AHEAD: usize = 2048;
+    for at in [0, 64, 128, 192, 256, 320] {
+        line(rest.as_ptr().wrapping_add(BYTES_AHEAD + at));
     }
 }
 
