@@ -1,13 +1,15 @@
 //! Finds deletes of rows that were never inserted. Placed before operators that can't detect them, such as a sum, which doesn't
 //! store its rows.
 
+mod filter;
 mod migration;
 
 use arrow::array::{AsArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
-use tiderace_storage::{Entry, TableId};
+use tiderace_storage::{Entry, Shard, TableId};
 
+use self::filter::Filter;
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
@@ -37,6 +39,7 @@ pub struct KnownRows {
     keys: Keys,
     entries: Vec<Entry>,
     horizon: Option<Horizon>,
+    filter: Option<Filter>,
 }
 
 /// Limits the check to recent rows.
@@ -48,6 +51,19 @@ struct Horizon {
     passed_us: i64,
     timers: Timers,
     due: Due,
+    /// A timer's value. With a filter, it has the hash and the bytes of the row's key.
+    value: Vec<u8>,
+}
+
+impl Horizon {
+    /// Sets the timer of one of `rows`.
+    fn watch(&mut self, shard: &mut Shard, time_us: i64, rows: &Keys, keys: Option<&Keys>, row: usize) {
+        self.value.clear();
+        if let Some(keys) = keys {
+            self.value.extend(keys.hashes[row].to_le_bytes().iter().chain(keys.key(row)));
+        }
+        self.timers.set(shard, time_us, rows.hashes[row], rows.key(row), &self.value);
+    }
 }
 
 impl KnownRows {
@@ -79,6 +95,7 @@ impl KnownRows {
             keys,
             entries,
             horizon: None,
+            filter: None,
         })
     }
 
@@ -86,7 +103,18 @@ impl KnownRows {
     #[must_use]
     pub fn within(mut self, column: usize, length_us: i64) -> Self {
         let timers = self.tables.timers("times", 1);
-        Self { horizon: Some(Horizon { column, length_us, passed_us: i64::MIN, timers, due: Due::default() }), ..self }
+        Self {
+            horizon: Some(Horizon { column, length_us, passed_us: i64::MIN, timers, due: Due::default(), value: Vec::new() }),
+            ..self
+        }
+    }
+
+    /// Keeps and passes on only the rows for which a further, last column of the input is true. The input must be routed by its
+    /// primary key, with each key's changes in order.
+    #[must_use]
+    pub fn filtering(mut self) -> Self {
+        let keys = self.tables.point("keys", 1, WEIGHT_BYTES);
+        Self { filter: Some(Filter { keys, passes: Vec::new() }), ..self }
     }
 
     /// Forgets the next rows that the watermark has left behind; returns whether there are more.
@@ -94,8 +122,15 @@ impl KnownRows {
         let Some(horizon) = self.horizon.as_mut().filter(|_| !mark.last) else { return false };
         horizon.passed_us = horizon.passed_us.max(mark.watermark.held_back(horizon.length_us).0);
         let has_more = horizon.timers.take_due(cx.shard, horizon.passed_us, SLICE_ROWS, &mut horizon.due);
-        let (table, due) = (cx.shard.point(self.rows, WEIGHT_BYTES), &horizon.due.keys);
-        due.hashes.iter().enumerate().for_each(|(at, hash)| _ = table.remove(*hash, due.key(at)));
+        let Due { keys: rows, values, .. } = &horizon.due;
+        for (at, value) in values.iter().enumerate() {
+            let (hash, row) = (rows.hashes[at], rows.key(at));
+            if let Some((filter, (key_hash, key))) = self.filter.as_ref().zip(value.split_first_chunk()) {
+                let count = cx.shard.point(self.rows, WEIGHT_BYTES).get(hash, row).map_or(0, weight);
+                filter.add(cx.shard, u64::from_le_bytes(*key_hash), key, -count);
+            }
+            cx.shard.point(self.rows, WEIGHT_BYTES).remove(hash, row);
+        }
         has_more
     }
 
@@ -122,18 +157,27 @@ impl Operator for KnownRows {
     }
 
     fn prepare(&mut self, _port: Port, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
-        self.encode(&batch.rows)?;
-        Ok(cx.fetch(self.rows, WEIGHT_BYTES, &self.keys.as_batch()))
+        let filtered = self.filter.as_mut().map(|filter| filter.apply(batch)).transpose()?;
+        self.encode(&filtered.as_ref().unwrap_or(batch).rows)?;
+        let keyed = self.filter.as_ref().zip(self.route.as_ref());
+        let has_keys = keyed.is_none_or(|(filter, (_, keys))| cx.fetch(filter.keys, WEIGHT_BYTES, &keys.as_batch()));
+        Ok(cx.fetch(self.rows, WEIGHT_BYTES, &self.keys.as_batch()) && has_keys)
     }
 
-    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+    fn on_delta(&mut self, _port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        if let Some(filter) = &mut self.filter {
+            batch = filter.apply(&batch)?;
+        }
         self.encode(&batch.rows)?;
+        // Without a route, the key is the whole row.
+        let keyed = self.filter.as_ref().zip(self.route.as_ref().map(|(_, keys)| keys));
+        let mut steps = Vec::new();
         let mut recent = None;
         if let Some(horizon) = &mut self.horizon {
             let times = batch.rows.column(horizon.column).as_primitive::<TimestampMicrosecondType>().values();
             // A row that is already too old gets a record too, which the next mark removes.
             for (row, time_us) in times.iter().enumerate() {
-                horizon.timers.set(cx.shard, *time_us, self.keys.hashes[row], self.keys.key(row), &[]);
+                horizon.watch(cx.shard, *time_us, &self.keys, keyed.map(|(_, keys)| keys), row);
             }
             recent = Some((times, horizon.passed_us));
         }
@@ -142,13 +186,19 @@ impl Operator for KnownRows {
         table.entries(&self.keys.as_batch(), &mut self.entries);
         let (mut passed, mut weights) = (Vec::with_capacity(batch.num_rows()), Vec::with_capacity(batch.num_rows()));
         for (row, entry) in self.entries.iter().enumerate() {
+            let value = table.value_mut(entry.record);
+            let before = weight(value);
+            // A row that fails the filter may still be stored, for a reader that an edit has removed.
+            if before <= 0 && self.filter.as_ref().is_some_and(|filter| !filter.passes[row]) {
+                self.emptied.push(self.keys.key(row), self.keys.hashes[row]);
+                steps.push((row, None));
+                continue;
+            }
             if recent.is_some_and(|(times, passed_us)| times[row] <= passed_us) {
                 passed.push(row as u32);
                 weights.push(batch.weights.get(row));
                 continue;
             }
-            let value = table.value_mut(entry.record);
-            let before = weight(value);
             let after = before
                 .checked_add(batch.weights.get(row))
                 .ok_or_else(|| Diagnostic::new(Code::Overflow, "the number of copies of a row is out of range for BIGINT"))?;
@@ -159,7 +209,11 @@ impl Operator for KnownRows {
             if after.max(0) != before.max(0) {
                 passed.push(row as u32);
                 weights.push(after.max(0) - before.max(0));
+                steps.extend(keyed.map(|_| (row, weights.last().copied())));
             }
+        }
+        if let Some((filter, keys)) = keyed {
+            filter.check(keys, &steps, self.consistency, cx)?;
         }
         let mut rows = batch.rows;
         if passed.len() < rows.num_rows() {
@@ -201,7 +255,7 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::{ArrayRef, TimestampMicrosecondArray};
-    use tiderace_storage::{Shard, ShardOptions};
+    use tiderace_storage::ShardOptions;
 
     use super::*;
     use crate::ids::{CoreId, Epoch};

@@ -85,8 +85,9 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         StreamOp::UpsertNormalize { key, unknown_deletes, unchanged } => operator(move |_| {
             Ok(UpsertNormalize::new(id, &schema, &key)?.reporting_unknown_deletes(unknown_deletes).filling(unchanged.clone()))
         }),
-        StreamOp::KnownRows { rows, consistency, horizon, .. } => checked(move |_| {
+        StreamOp::KnownRows { rows, consistency, horizon, filters } => checked(move |_| {
             let known = KnownRows::by(&schema, &rows.route, &rows.columns, consistency, id)?;
+            let known = if filters { known.filtering() } else { known };
             Ok(horizon.into_iter().fold(known, |known, (column, length_us)| known.within(column, length_us)))
         }),
         StreamOp::RestoreMetadata { rows, metadata } => {

@@ -58,6 +58,7 @@ impl StoredState for KnownRows {
     fn redistribute(&mut self, from: StatePart<'_>, to: &mut Redistribution<'_>) -> Result<()> {
         to.merge_saved(from.saved, latest_time);
         deal_weights(self.rows, from.shard, to)?;
+        self.filter.iter().try_for_each(|filter| deal_weights(filter.keys, from.shard, to))?;
         self.horizon.as_ref().map_or(Ok(()), |horizon| to.deal_ordered(from.shard, horizon.timers.table(), Timers::hash_of))
     }
 
@@ -82,11 +83,15 @@ impl StoredState for KnownRows {
             });
             let rows = named(columns, count)?;
             self.encode(&rows)?;
+            let keyed = self.filter.as_ref().zip(self.route.as_ref().map(|(_, keys)| keys));
             for (row, hash) in self.keys.hashes.iter().enumerate() {
                 add_weight(to.shard, self.rows, (*hash, self.keys.key(row)), weights.get(row))?;
+                if let Some((filter, keys)) = keyed {
+                    filter.add(to.shard, keys.hashes[row], keys.key(row), weights.get(row));
+                }
                 if let Some(horizon) = &mut self.horizon {
                     let time_us = rows.column(horizon.column).as_primitive::<TimestampMicrosecondType>().value(row);
-                    horizon.timers.set(to.shard, time_us, *hash, self.keys.key(row), &[]);
+                    horizon.watch(to.shard, time_us, &self.keys, keyed.map(|(_, keys)| keys), row);
                 }
             }
             Ok(())

@@ -184,7 +184,10 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
             it.settings.extend(unchanged.as_ref().map(|marks| ("unchanged values", marks.column.to_string())));
             it.passes(Class::Rows);
         }
-        StreamOp::KnownRows { rows, consistency: _, horizon } => {
+        StreamOp::KnownRows { rows, consistency: _, horizon, filters } => {
+            if *filters {
+                it.inputs[0] = first.filtered_by_last_column();
+            }
             it.identity(rows);
             if let Some((column, length_us)) = horizon {
                 it.time(*column);

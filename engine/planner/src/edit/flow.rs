@@ -87,6 +87,12 @@ impl Flow {
         self.with_schema(chain.output())
     }
 
+    /// The rows for which the last column is true, without it.
+    pub(super) fn filtered_by_last_column(&self) -> Self {
+        let Some((condition, columns)) = self.columns.split_last() else { return self.clone() };
+        Self { base: term(format!("{} where {}", self.base, condition.term)), columns: columns.into(), ..self.clone() }
+    }
+
     /// Other rows that are made from these.
     pub(super) fn expanded(self, how: &str, columns: Vec<Column>) -> Self {
         let base = term(format!("{how} of ({})", self.rows()));

@@ -30,7 +30,7 @@ pub(crate) fn checked(builder: &mut Builder<'_>, placed: Stream) -> Result<Strea
     let columns: Vec<usize> = (0..schema.fields().len()).collect();
     let route = if columns.is_empty() { Route::Single } else { Route::Hash(columns.clone()) };
     let rows = RowIdentity { route: columns.clone(), columns };
-    let op = StreamOp::KnownRows { rows, consistency: Consistency::Lenient, horizon: None };
+    let op = StreamOp::KnownRows { rows, consistency: Consistency::Lenient, horizon: None, filters: false };
     let info = NodeInfo::default()
         .changes(placed.kind)
         .detail(reworded(

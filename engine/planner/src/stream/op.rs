@@ -63,6 +63,8 @@ pub(crate) enum StreamOp {
         consistency: Consistency,
         /// A time column, and for how long after it a row is checked; `None`: for ever.
         horizon: Option<(usize, i64)>,
+        /// The input has a further column, which says whether a row passes.
+        filters: bool,
     },
     RestoreMetadata {
         rows: RowIdentity,

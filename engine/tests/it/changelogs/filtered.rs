@@ -19,16 +19,19 @@ fn row(id: i64, state: &str, v: i64) -> Value {
     json!({ "id": id, "state": state, "v": v })
 }
 
-/// The rows that reach `KnownRows`, or the job's error.
+/// The rows that `KnownRows` passes on, or the job's error.
 fn checked_rows(sql: &str, changes: &[(Value, i64)]) -> Result<u64, Code> {
-    let job = Pipeline::builder(sql).changelog("t").start().map_err(|errors| errors.0[0].code)?;
+    finish_with(Pipeline::builder(sql).changelog("t").start().map_err(|errors| errors.0[0].code)?, changes)
+}
+
+fn finish_with(job: Pipeline, changes: &[(Value, i64)]) -> Result<u64, Code> {
     let input = job.input("t").unwrap();
     let own =
         |row: &Value| input.schema().fields().iter().map(|field| (field.name().clone(), row[field.name()].clone())).collect();
     let (rows, weights): (Vec<Value>, Vec<i64>) = changes.iter().map(|(row, weight)| (own(row), *weight)).unzip();
     input.push(InputBatch::new(input.batch(&rows).unwrap()).weights(weights)).unwrap();
     let nodes = job.finish().map_err(|error| error.code)?.progress.nodes;
-    Ok(nodes.iter().filter(|node| node.name.starts_with("KnownRows")).map(|node| node.rows_in).sum())
+    Ok(nodes.iter().filter(|node| node.name.starts_with("KnownRows")).map(|node| node.rows_out).sum())
 }
 
 #[test]
@@ -37,6 +40,7 @@ fn only_rows_that_a_reader_wants_are_kept() {
     let complete = TABLE.replace("'memory'", "'memory', 'scan.changelog.complete' = 'true'");
     for (sql, kept) in [
         (format!("{TABLE} {OPEN}"), 30),
+        (format!("{} {OPEN}", TABLE.replace(", PRIMARY KEY (id) NOT ENFORCED", "")), 30),
         (format!("{TABLE} {OPEN} {HELD}"), 60),
         (format!("{TABLE} SELECT count(*) FROM t WHERE v * 2 < 20"), 10),
         (format!("{TABLE} SELECT count(*) FROM t WHERE v < 20 AND TO_TIMESTAMP_LTZ(v, 0) < now()"), 20),
@@ -67,6 +71,7 @@ fn a_delete_that_could_make_a_result_wrong_is_still_found() {
     let after_an_insert = |delete: Value| checked_rows(&sql, &[(row(1, "open", 5), 1), (delete, -1)]).map(drop);
     assert_eq!(after_an_insert(row(2, "open", 5)), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(json!({ "id": 1 })), Err(Code::NegativeWeight));
+    assert_eq!(after_an_insert(row(1, "closed", 5)), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(row(2, "closed", 5)), Ok(()));
     let computed = TABLE.replace("v BIGINT", "v BIGINT, s AS concat(state, '')");
     for (sql, delete) in [
@@ -142,6 +147,31 @@ fn an_edit_may_ask_for_fewer_rows_but_not_for_more() {
     run.stop();
     let refusal = job.try_start(&format!("{TABLE} {OPEN} {HELD}"), 2).err().unwrap();
     assert_eq!(refusal.0[0].code, Code::CheckpointMismatch, "{refusal}");
+}
+
+#[test]
+fn a_delete_with_wrong_values_is_found_after_a_rescale_and_a_conversion() {
+    for (views, cores) in [(OPEN.to_owned(), 3), (OPEN.replace("sum(v)", "count(*)"), 2)] {
+        let mut job = stopped(OPEN);
+        job.allows_dropped_state = true;
+        let run = job.start(&format!("{TABLE} {views}"), cores);
+        assert_eq!(finish_with(run.0, &[(row(2, "closed", 20), -1)]), Err(Code::NegativeWeight), "{views}");
+    }
+}
+
+#[test]
+fn the_key_of_a_row_whose_windows_have_closed_is_forgotten() {
+    let table = TABLE.replace("v BIGINT", "v BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts");
+    let windows = "FROM t WHERE state = 'open' GROUP BY tumble(ts, INTERVAL '1' MINUTE)";
+    let at =
+        |id: i64, state: &str, hour: u8| json!({ "id": id, "state": state, "v": 1, "ts": format!("2026-01-01T0{hour}:00:00") });
+    for (id, outcome) in [(1, Ok(())), (2, Err(Code::NegativeWeight))] {
+        let job = EditedJob::new(&["t"]);
+        let run = job.start(&format!("{table} CREATE MATERIALIZED VIEW w AS SELECT sum(v) AS s {windows}"), 2);
+        run.insert("t", &[at(1, "open", 1), at(2, "open", 5)]);
+        run.change("t", &[(at(1, "open", 1), -1), (at(1, "closed", 5), 1)]);
+        assert_eq!(finish_with(run.0, &[(at(id, "closed", 5), -1)]).map(drop), outcome);
+    }
 }
 
 #[test]

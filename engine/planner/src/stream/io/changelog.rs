@@ -1,7 +1,9 @@
 //! The nodes behind a source of complete changes: they make each retraction match an insert, or find that none does.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
+use arrow::datatypes::Schema;
 use datafusion::logical_expr::LogicalPlan;
 use tiderace_base::key::KeyCodec;
 
@@ -146,11 +148,19 @@ impl Checks {
             return Ok(source);
         }
         let keeps_rows = self.finds_unknown && builder.version.has(PlanRule::UnknownDeletes);
-        let narrowed = if keeps_rows { prefilter::narrow(builder, table, wanted, &source)? } else { None };
-        let shown = narrowed.as_ref().map(|narrowed| narrowed.stream.shown.clone());
-        let Narrowed { stream: source, columns: wanted, has_result } =
-            narrowed.unwrap_or_else(|| Narrowed { stream: source, columns: wanted.to_vec(), has_result: false });
-        let schema = builder.plan[source.node].schema.clone();
+        let restores = !self.restored.is_empty() && builder.uses(PlanRule::RetractedMetadata);
+        let narrowed = if keeps_rows { prefilter::narrow(builder, table, wanted, &source, restores)? } else { None };
+        let is_narrowed = narrowed.is_some();
+        let Narrowed { stream: mut source, columns: wanted, has_result, has_flag } =
+            narrowed.unwrap_or_else(|| Narrowed { stream: source, columns: wanted.to_vec(), has_result: false, has_flag: false });
+        let mut schema = builder.plan[source.node].schema.clone();
+        let mut detail = "finds deletes of rows that were never inserted".to_owned();
+        if has_flag {
+            detail = format!("filter {}; {detail}", source.shown.last().map_or("", String::as_str));
+            source = prefilter::without_flag(source).map_err(|e| builder.refuse(&e))?;
+            schema = Arc::new(Schema::new(&schema.fields()[..source.roles.len()]));
+        }
+        let shown = is_narrowed.then(|| source.shown.clone());
         let position = |column: &usize| wanted.iter().position(|at| at == column);
         let is_comparable = |at: &usize| !varies(table, wanted[*at]) && KeyCodec::new(&schema, &[*at]).is_ok();
         let columns: Vec<usize> = (0..wanted.len()).filter(is_comparable).chain(has_result.then_some(wanted.len())).collect();
@@ -171,7 +181,7 @@ impl Checks {
             Retention::keys(format!("every row that {which} not deleted"))
         };
         let mut stream = source;
-        if !self.restored.is_empty() && builder.uses(PlanRule::RetractedMetadata) {
+        if restores {
             let metadata: Vec<usize> = self.restored.iter().filter_map(position).collect();
             let info = info.clone().state(format!("the {} that each row came with", names(&metadata).join(", ")), every_row());
             stream = append(builder, stream, StreamOp::RestoreMetadata { rows: rows.clone(), metadata }, info);
@@ -182,9 +192,8 @@ impl Checks {
         if self.finds_unknown && !rows.columns.is_empty() && builder.uses(PlanRule::UnknownDeletes) {
             let retention =
                 horizon.map_or_else(every_row, |_| Retention::watermark("a row is kept until its windows close".into()));
-            let info =
-                info.detail("finds deletes of rows that were never inserted").state("the columns that are read", retention);
-            let op = StreamOp::KnownRows { rows, consistency: builder.consistency, horizon };
+            let info = info.detail(detail).state("the columns that are read", retention);
+            let op = StreamOp::KnownRows { rows, consistency: builder.consistency, horizon, filters: has_flag };
             stream = append(builder, stream, op, info);
             if horizon.is_none() {
                 warn_of_ttl(builder, &table.def);

@@ -1,6 +1,7 @@
 //! Drops the rows of a changelog that no reader wants, and the columns that only decide that, before the job stores it.
 //!
-//! A retraction has the values of its insert, so a deterministic condition passes both or neither.
+//! A retraction has the values of its insert, so a deterministic condition passes both or neither. With a primary key, the
+//! filter runs in `KnownRows`, which checks that.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use datafusion::common::{Column, DFSchema, Result as PlanResult, ScalarValue};
 use datafusion::logical_expr::utils::{conjunction, disjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, TableScan, lit};
 use serde::{Deserialize, Serialize};
+use tiderace_base::key::KeyCodec;
 
 use super::changelog::varies;
 use crate::bind::context::{Leaf, LeafKind};
@@ -199,6 +201,8 @@ pub(crate) struct Narrowed {
     pub columns: Vec<usize>,
     /// Whether these are followed by the result of the folded conditions.
     pub has_result: bool,
+    /// Whether it still has all rows, and a last column that says which are wanted.
+    pub has_flag: bool,
 }
 
 /// Narrows `source`, whose first columns are the columns `wanted` of the table. `None` if the job keeps all its rows.
@@ -207,19 +211,25 @@ pub(crate) fn narrow(
     table: &PlannedTable,
     wanted: &[usize],
     source: &Stream,
+    restores_metadata: bool,
 ) -> Result<Option<Narrowed>> {
     let (name, prefilters) = (&table.def.name, &builder.changelogs.prefilters);
     let (demands, stored) = (prefilters.demands.get(name).map_or(&[][..], Vec::as_slice), prefilters.stored.get(name));
     let (all, readers) = conditions_of(demands, table, source, stored);
     let is_filtered = (1..=CONDITIONS_MAX).contains(&readers.len()) && readers.iter().all(|own| !own.is_empty());
-    if !is_filtered || !builder.uses(PlanRule::FilteredChangelogs) {
+    let key = &table.def.primary_key;
+    let has_flag = !key.is_empty();
+    let is_routable = !key.iter().any(|at| varies(table, *at)) && KeyCodec::new(&table.schema, key).is_ok();
+    // The node that restores metadata comes first, and would store all rows anyway.
+    if !is_filtered || has_flag && (restores_metadata || !is_routable) || !builder.uses(PlanRule::FilteredChangelogs) {
         builder.changelogs.prefilters.chosen.insert(name.clone(), Prefilter::default());
         return Ok(None);
     }
     let is_widest = |own: &&BTreeSet<usize>| !readers.iter().any(|other| other != *own && other.is_subset(own));
     let alternatives: Vec<&BTreeSet<usize>> = readers.iter().filter(is_widest).collect();
     let predicate = alternatives.iter().filter_map(|own| conjunction(own.iter().map(|at| all[*at].lenient(table))));
-    let mut stream = disjunction(predicate).iter().fold(source.clone(), Stream::filter);
+    let predicate = disjunction(predicate).unwrap_or(lit(true));
+    let mut stream = if has_flag { source.clone() } else { source.clone().filter(&predicate) };
 
     let is_foldable = |at: &usize| {
         let is_allowed = stored.is_none_or(|stored| stored.folded.contains(&all[*at].digest));
@@ -227,7 +237,7 @@ pub(crate) fn narrow(
     };
     let mut folded: Vec<&Condition> = (0..all.len()).filter(is_foldable).map(|at| &all[at]).collect();
     let is_needed = |position: &usize| {
-        let (column, key) = (wanted[*position], &table.def.primary_key);
+        let column = wanted[*position];
         let name = table.schema.field(column).name();
         let is_read = |demand: &Demand| {
             let rest = demand.conditions.iter().filter(|expr| folded.iter().all(|one| one.expr != **expr));
@@ -246,8 +256,11 @@ pub(crate) fn narrow(
         folded.clear();
     }
     let exprs: Vec<Expr> = folded.iter().map(|one| one.expr.clone()).collect();
-    if let Some(result) = conjunction(exprs.clone()) {
-        stream = with_result(stream, &kept, result, wanted.len()).map_err(|e| builder.refuse(&e))?;
+    if has_flag {
+        let result = conjunction(exprs.clone());
+        stream = with_results(stream, &kept, result, wanted.len(), predicate).map_err(|e| builder.refuse(&e))?;
+    }
+    if !exprs.is_empty() {
         builder.changelogs.prefilters.folded.insert(name.clone(), (exprs, kept.len()));
     }
     let chosen = Prefilter {
@@ -256,17 +269,30 @@ pub(crate) fn narrow(
     };
     builder.changelogs.prefilters.chosen.insert(name.clone(), chosen);
     let columns = kept.iter().map(|at| wanted[*at]).collect();
-    Ok(Some(Narrowed { stream: builder.materialize(stream)?, columns, has_result: !folded.is_empty() }))
+    Ok(Some(Narrowed { stream: builder.materialize(stream)?, columns, has_result: !folded.is_empty(), has_flag }))
 }
 
-/// The columns `kept`, `result`, and the hidden columns from `width` on.
-fn with_result(stream: Stream, kept: &[usize], result: Expr, width: usize) -> PlanResult<Stream> {
-    let (schema, name) = (stream.schema.clone(), free_name(&stream.schema, "__passes"));
+/// The columns `kept`, the result of `folded`, the hidden columns from `width` on, and `is_wanted`.
+fn with_results(stream: Stream, kept: &[usize], folded: Option<Expr>, width: usize, is_wanted: Expr) -> PlanResult<Stream> {
+    let schema = stream.schema.clone();
     let column = |at: usize| (column_at(&schema, at), schema.field(at).clone());
-    let result = (result.alias(&name), Arc::new(Field::new(name, DataType::Boolean, true)));
+    let result = |expr: Expr, name: &str| {
+        let name = free_name(&schema, name);
+        (expr.alias(&name), Arc::new(Field::new(name, DataType::Boolean, true)))
+    };
+    let own = kept.iter().copied().map(column).chain(folded.map(|expr| result(expr, "__passes")));
     let (exprs, fields): (Vec<_>, Vec<_>) =
-        kept.iter().copied().map(column).chain([result]).chain((width..schema.fields().len()).map(column)).unzip();
+        own.chain((width..schema.fields().len()).map(column)).chain([result(is_wanted, "__is_wanted")]).unzip();
     stream.project(&exprs, &Arc::new(DFSchema::from_unqualified_fields(fields.into(), HashMap::new())?))
+}
+
+/// Describes the output of the node that applies the flag of a [`Narrowed`] stream.
+pub(crate) fn without_flag(mut stream: Stream) -> PlanResult<Stream> {
+    let width = stream.roles.len() - 1;
+    stream.roles.truncate(width);
+    stream.shown.truncate(width);
+    let schema = Arc::new(DFSchema::from_unqualified_fields(stream.schema.fields()[..width].into(), HashMap::new())?);
+    Ok(Stream { base: schema.clone(), schema, ..stream })
 }
 
 /// Plans `filter` if it reads a table with folded conditions. The columns that were left out are NULL.
