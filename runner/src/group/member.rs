@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::thread;
+use std::thread::{self, Scope, ScopedJoinHandle};
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
@@ -13,7 +13,7 @@ use tiderace_runtime::runtime::remote::{StorageProbe, WorkingDirectory};
 use tiderace_runtime::runtime::{Job, Worker};
 
 use super::leases::Leases;
-use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, self_check, standby};
+use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, preload, self_check, standby};
 use crate::copies::Claim;
 use crate::runner::{self, IDLE_POLL_INTERVAL, Membership};
 use crate::{Events, Run, RunEnd, Runner, StopSignal, workers_text};
@@ -56,23 +56,28 @@ impl Runner<'_> {
     pub fn run_as(&self, member: &Member<'_>, plan: JobPlan, events: &mut dyn Events) -> Result<(RunEnd, Option<Run>)> {
         let (group, failover) = (member.group, member.failover.as_ref());
         failover.into_iter().for_each(|failover| standby::prepare(group, failover));
-        thread::scope(|scope| {
-            let ((_checking, end), (_maintaining, maintenance_end)) = (mpsc::channel(), mpsc::channel());
+        let ended = thread::scope(|scope| {
+            let [(_checking, end), (_maintaining, maintenance_end), (_loading, loading_end)] = [(); 3].map(|()| mpsc::channel());
             if let Some(copies) = &group.copies {
-                let maintain = move || maintenance::run(group, copies, &maintenance_end);
-                let spawned = thread::Builder::new().name("copies".to_owned()).spawn_scoped(scope, maintain);
-                spawned.map_err(|error| Diagnostic::internal(format!("cannot start a thread to check copies: {error}")))?;
+                spawn(scope, "copies", move || maintenance::run(group, copies, &maintenance_end))?;
             }
             self.wait_for_repair(group, events)?;
+            // The job goes on without this worker until it has loaded its state.
+            if group.copies().is_some_and(|copies| copies.standbys(group.ordinal).contains(&group.ordinal)) {
+                let loading = spawn(scope, "preload", || preload::load(group, &self.options, group.ordinal))?;
+                while !loading.is_finished() {
+                    events.idle();
+                    thread::sleep(IDLE_POLL_INTERVAL);
+                }
+            }
             group.announce();
             let probe = |failover: &Failover<'_>| match failover.mirror {
                 Some(mirror) => mirror.probe(),
                 None => Some(StorageProbe::of_volume(failover.work.join(PROBE_FILE))),
             };
             if let Some(probe) = failover.filter(|_| group.workers >= WORKERS_MIN).and_then(probe) {
-                let check = move || self_check::run(group, probe, &end);
-                let spawned = thread::Builder::new().name("self-check".to_owned()).spawn_scoped(scope, check);
-                spawned.map_err(|error| Diagnostic::internal(format!("cannot start a thread to check this worker: {error}")))?;
+                spawn(scope, "self-check", move || self_check::run(group, probe, &end))?;
+                spawn(scope, "preload", move || preload::run(group, &self.options, &loading_end))?;
             }
             let mut running = BTreeSet::from([group.ordinal]);
             let mut before_run = |leases: &Leases| {
@@ -90,7 +95,10 @@ impl Runner<'_> {
             let ended = self.run(&mut own, events);
             group.stop_takeovers();
             ended
-        })
+        });
+        // The process may stay up for a long time.
+        group.warm.trim(&[], &[], 0);
+        ended
     }
 
     /// A worker that takes its seat back before its volume is current would stop the job until it has fetched the rest.
@@ -105,6 +113,11 @@ impl Runner<'_> {
             waited => waited,
         }
     }
+}
+
+fn spawn<'s>(scope: &'s Scope<'s, '_>, name: &str, work: impl FnOnce() + Send + 's) -> Result<ScopedJoinHandle<'s, ()>> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, work);
+    spawned.map_err(|error| Diagnostic::internal(format!("cannot start the thread `{name}`: {error}")))
 }
 
 /// This process as the owner of one worker's vnodes, partitions and output.
@@ -203,7 +216,7 @@ impl Membership for LeaseHolder<'_> {
             let node = member.group.node();
             let worker = Worker::new(ordinal, member.group.workers, lease.1, node.log(), node.network_of(ordinal));
             let worker = worker.with_plan(&build(), member.plan_hash).with_job_uid(member.job_uid.clone());
-            (lease, worker.expecting_checkpoint(member.expects_checkpoint))
+            (lease, worker.expecting_checkpoint(member.expects_checkpoint).with_warm_state(member.group.warm.clone()))
         });
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
         // The workers in this process share its memory and its CPUs.

@@ -5,6 +5,7 @@ mod leases;
 mod maintenance;
 mod member;
 mod output_folders;
+mod preload;
 mod self_check;
 mod standby;
 
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_cluster::{Config, CopyStore as _, Node, PeerStatus, Status};
 use tiderace_protocol::{Outcome, Phase, State, StopReason};
-use tiderace_runtime::runtime::Job;
+use tiderace_runtime::runtime::{Job, WarmState};
 
 pub use self::certificates::Pem;
 use self::leases::Takeovers;
@@ -30,7 +31,7 @@ use crate::{RunEnd, workers_text};
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// With fewer workers, the loss of one leaves no majority.
-const WORKERS_MIN: usize = 3;
+pub const WORKERS_MIN: usize = 3;
 /// The time to elect a leader in place of a lost one.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// The defaults of a job with copies, in which a takeover downloads nothing and so costs little. A worker that answers is still
@@ -58,6 +59,7 @@ pub struct Group {
     takeovers: Option<Mutex<Takeovers>>,
     /// The current run of this process's own worker.
     own_job: Mutex<Weak<Job>>,
+    warm: Arc<WarmState>,
     pub ordinal: usize,
     pub workers: usize,
 }
@@ -103,6 +105,7 @@ impl Group {
             failover_timeout,
             takeovers,
             own_job: Mutex::default(),
+            warm: Arc::default(),
             ordinal,
             workers,
         })
@@ -115,6 +118,16 @@ impl Group {
     /// `None` unless the job keeps copies.
     pub fn copies(&self) -> Option<&Arc<Copies>> {
         self.copies.as_ref().filter(|copies| copies.wanted() > 1)
+    }
+
+    fn has_copy_of(&self, worker: usize) -> bool {
+        self.copies().is_some_and(|copies| copies.has_copy(worker, self.ordinal))
+    }
+
+    /// The memory that the state of workers takes which this process doesn't run.
+    pub fn standby_bytes(&self) -> usize {
+        let running = self.leases().numbers;
+        self.warm.used_bytes(|worker| !running.contains_key(&worker))
     }
 
     /// What a user should know of a worker that this process runs: that it was taken over, and that it has too few copies.

@@ -32,7 +32,9 @@ mod shard;
 mod sync;
 mod wal;
 
-pub use checkpoint::{Checkpoint, CheckpointError, CheckpointWriter, Checkpoints, Image, Part, read_checkpoint, vnode_of};
+pub use checkpoint::{
+    Checkpoint, CheckpointError, CheckpointWriter, Checkpoints, Image, LoadedShard, Part, read_checkpoint, vnode_of,
+};
 pub use checkpoint_store::{
     CheckpointStore, CheckpointStoreError, Created, DirectoryStore, ObjectCheckpointStore, STORED_FILE_BYTES_MAX, publish,
 };

@@ -12,8 +12,6 @@ use crate::job::job_file::JobFile;
 
 /// The checkpoint directory of a job that names none, relative to the working directory.
 pub(crate) const DIRECTORY_DEFAULT: &str = "checkpoints";
-/// With fewer workers, the loss of one leaves no majority that could take over.
-const FAILOVER_WORKERS_MIN: usize = 3;
 
 /// A folder relative to the working directory, or an `s3://` URL. Several workers always need checkpoints. A single one has them
 /// if it has a volume and the job allows them.
@@ -51,7 +49,8 @@ pub(crate) fn check_copies(file: &JobFile, directory: Option<&Path>) -> Result<(
 
 /// Fails if the job asks for failover with copies, and a sink writes to a folder that only its own pod can see.
 pub(crate) fn check_takeover(plan: &JobPlan, file: &JobFile) -> Result<(), Diagnostic> {
-    let Some(folders) = file.folders.as_ref().filter(|_| file.copies > 1 && file.replicas >= FAILOVER_WORKERS_MIN) else {
+    let Some(folders) = file.folders.as_ref().filter(|_| file.copies > 1 && file.replicas >= tiderace_runner::group::WORKERS_MIN)
+    else {
         return Ok(());
     };
     let sinks = plan.graph.sinks();

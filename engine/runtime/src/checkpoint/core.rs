@@ -7,16 +7,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
+use tiderace_base::sync::lock;
 use tiderace_protocol::{CorePart, Ending};
 use tiderace_storage::{
-    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, Shard, open_checkpoint_device,
-    read_checkpoint,
+    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, FileName, Shard,
+    open_checkpoint_device, read_checkpoint,
 };
 
 use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
+use super::warm::{LastTables, WarmCore};
 use super::{Coordinator, KEPT, NodeState, Start, StartNode, columns};
-use crate::cores::state::store_failed;
+use crate::cores::state::{CoreState, store_failed};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, IoThread};
@@ -132,7 +134,10 @@ pub(crate) fn restore_tables(
     shard: &mut Shard,
 ) -> Result<()> {
     let restored = checkpoints.restore(tables, shard, 0..tables.vnode_count(), |_, _| true);
-    let records = restored.map_err(|e| tables_failed(folder, &e))?;
+    complete_note(folder, tables, note, restored.map_err(|e| tables_failed(folder, &e))?)
+}
+
+fn complete_note(folder: &Path, tables: &Checkpoint, note: &mut CoreNote, records: u64) -> Result<()> {
     if records != note.records {
         return Err(damaged(folder, "", &format!("its tables hold {records} records instead of {}", note.records)));
     }
@@ -155,6 +160,7 @@ pub(crate) struct CoreFolder {
     version: u64,
     /// Whether the first capture may be incremental on top of it.
     is_base: bool,
+    last: LastTables,
 }
 
 impl CoreFolder {
@@ -163,8 +169,10 @@ impl CoreFolder {
         coordinator: &Arc<Coordinator>,
         control: &Control,
         core: CoreId,
-        shard: &mut Shard,
+        state: &mut CoreState,
     ) -> Result<(Self, Option<Restored>)> {
+        let CoreState { shard, warm, .. } = state;
+        let last = warm.as_ref().map(|warm| warm.last.clone()).unwrap_or_default();
         let directory = &coordinator.directory;
         let folder = directory.folder(core);
         let failed = |e: CheckpointError| tables_failed(&folder, &e);
@@ -176,6 +184,9 @@ impl CoreFolder {
         let version = found.as_ref().map_or(0, |(version, _)| *version);
         let vnodes = coordinator.max_parallelism.min(VNODES_MAX);
         let (mut is_base, mut restored) = (false, None);
+        if found.is_none() || directory.staged().is_some() {
+            warm.iter_mut().for_each(WarmCore::clear);
+        }
         if let Some((_, mut note)) = found {
             if let Some(staged) = directory.staged() {
                 let folder = staged.join(format!("core-{core}"));
@@ -184,20 +195,31 @@ impl CoreFolder {
                 restore_tables(&folder, &mut staged, &tables, &mut note, shard)?;
             } else {
                 let tables = checkpoints.load(version).map_err(failed)?;
-                restore_tables(&folder, &mut checkpoints, &tables, &mut note, shard)?;
+                // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
+                let has_file =
+                    |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
+                let usable = warm.as_mut().filter(|_| tables.files().iter().all(has_file));
+                if usable.is_some_and(|warm| warm.restore(&mut checkpoints, &tables, shard)) {
+                    complete_note(&folder, &tables, &mut note, shard.records())?;
+                } else {
+                    warm.iter_mut().for_each(WarmCore::clear);
+                    restore_tables(&folder, &mut checkpoints, &tables, &mut note, shard)?;
+                }
                 is_base = tables.vnode_count() == vnodes;
                 if is_base {
+                    shard.keep_old_records(warm.is_some());
                     shard.go_on_from(version);
+                    *lock(&last) = Some(tables);
                 }
             }
             restored = Some(Restored::new(coordinator, core, note)?);
         }
-        Ok((Self { coordinator: coordinator.clone(), core, checkpoints, vnodes, version, is_base }, restored))
+        Ok((Self { coordinator: coordinator.clone(), core, checkpoints, vnodes, version, is_base, last }, restored))
     }
 
     /// Removes the captures that a previous run did not commit, and starts the thread that writes new ones.
     pub(crate) fn start(self, control: &Arc<Control>) -> Result<CoreCheckpoints> {
-        let Self { coordinator, core, mut checkpoints, vnodes, version, is_base } = self;
+        let Self { coordinator, core, mut checkpoints, vnodes, version, is_base, last } = self;
         let removed = checkpoints.remove_unfinished().and_then(|()| checkpoints.forget_newer(version));
         removed.map_err(|e| tables_failed(&coordinator.directory.folder(core), &e))?;
         let (to_writer, blocks) = sync_channel(BLOCKS_MAX);
@@ -211,6 +233,7 @@ impl CoreFolder {
             captured,
             is_damaged: is_damaged.clone(),
             is_outgrown: is_outgrown.clone(),
+            last,
         };
         let thread = IoThread { node: format!("core {core}"), kind: "checkpoints", core };
         control.clone().spawn_io(thread, move |control| writer.run(control))?;
@@ -386,6 +409,7 @@ struct Writer {
     captured: Captured,
     is_damaged: Arc<AtomicBool>,
     is_outgrown: Arc<AtomicBool>,
+    last: LastTables,
 }
 
 /// Captured state on its way to the writer's thread.
@@ -471,7 +495,9 @@ impl Writer {
                 }
                 Err(error) => return Err(failed(error)),
             };
-            writer.commit(cut.note.records, &columns::of_note(&cut.note).map_err(|e| unusable(&folder, &e))?).map_err(failed)?;
+            let columns = columns::of_note(&cut.note).map_err(|e| unusable(&folder, &e))?;
+            let tables = writer.commit(cut.note.records, &columns).map_err(failed)?;
+            *lock(&self.last) = Some(tables);
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
             // No later capture would replace the file, and the last committed checkpoint may not need it.
             if let Some(file) = self.scrub(&folder).filter(|_| cut.ending.is_some()) {

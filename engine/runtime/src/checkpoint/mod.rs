@@ -56,6 +56,7 @@ mod stats;
 mod stored;
 mod target;
 mod unlocked;
+mod warm;
 
 use std::io;
 use std::path::PathBuf;
@@ -82,6 +83,8 @@ pub use stats::{CheckpointStats, CompletedCheckpoint};
 pub use stored::StoredCheckpoint;
 pub(crate) use stored::Volume;
 pub use target::{Scratch, Shape, Target, worker_volume};
+pub(crate) use warm::WarmCore;
+pub use warm::WarmState;
 
 /// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
 pub(crate) const KEPT: usize = 3;

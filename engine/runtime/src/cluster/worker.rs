@@ -8,7 +8,7 @@ use tiderace_protocol::{Join, LocalLog, Log, Network, State, Ticket};
 
 use super::Seat;
 use super::loopback::Loopback;
-use crate::checkpoint::Standbys;
+use crate::checkpoint::{Standbys, WarmState};
 
 /// One of the processes that run a job together. It outlives the runs that it takes part in.
 #[derive(Clone, Debug)]
@@ -26,6 +26,7 @@ pub struct Worker {
     join: Join,
     job_uid: Option<String>,
     standbys: Option<Arc<dyn Standbys>>,
+    pub(crate) warm: Option<Arc<WarmState>>,
 }
 
 impl Worker {
@@ -46,6 +47,7 @@ impl Worker {
             join,
             job_uid: None,
             standbys: None,
+            warm: None,
         }
     }
 
@@ -67,6 +69,13 @@ impl Worker {
     #[must_use]
     pub fn with_standbys(self, standbys: Option<Arc<dyn Standbys>>) -> Self {
         Self { standbys, ..self }
+    }
+
+    /// Has its cores leave their state in `warm` after each run, and start from what they find there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_warm_state(self, warm: Arc<WarmState>) -> Self {
+        Self { warm: Some(warm), ..self }
     }
 
     /// Says whether the job is known to have had a checkpoint. It then fails with TR-5003 instead of starting empty.

@@ -16,7 +16,7 @@ use super::source::{Pace, Reading, Resume, SourceStage};
 use super::state::CoreState;
 use super::steps::paces;
 use super::timing::NodeTimes;
-use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreFolder, NodeState, Restored};
+use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreFolder, NodeState, Restored, WarmCore};
 use crate::cluster::Placement;
 use crate::connect::CoreInit;
 use crate::error::Result;
@@ -74,9 +74,10 @@ pub(crate) struct LoadedCore {
 }
 
 impl LoadedCore {
-    pub fn load(plan: &CorePlan, id: CoreId) -> Result<Self> {
+    pub fn load(plan: &CorePlan, id: CoreId, warm: Option<WarmCore>) -> Result<Self> {
         let mut state = CoreState::open(&plan.options, id)?;
-        let open = |coordinator| CoreFolder::open(coordinator, &plan.control, id, &mut state.shard);
+        state.warm = warm;
+        let open = |coordinator| CoreFolder::open(coordinator, &plan.control, id, &mut state);
         let (folder, restored) = plan.checkpoints.as_ref().map(open).transpose()?.unzip();
         let (operators, catalog) = make_operators(&plan.graph, id)?;
         let mut this =

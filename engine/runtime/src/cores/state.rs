@@ -10,6 +10,7 @@ use tiderace_storage::{
     Backend, DeviceOptions, PressureGauge, Shard, ShardOptions, StoreError, StoreOptions, TableLayout, open_device_with,
 };
 
+use crate::checkpoint::WarmCore;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::job::options::JobOptions;
@@ -26,6 +27,8 @@ const FRUITLESS_WAITS_MAX: usize = 30_000;
 pub(crate) const BUDGET_BYTES_MIN: usize = 4 << 20;
 /// The share of the budget for a buffer that grows during an epoch.
 const EPOCH_BUFFER_PART: usize = 8;
+/// Above this percentage of its budget, a shard keeps nothing for a rollback.
+const ROLLBACK_PERCENT: usize = 75;
 /// The file that marks a folder as ours; a device keeps it locked.
 const LOCK_FILE: &str = ".lock";
 
@@ -34,6 +37,16 @@ pub(crate) struct CoreState {
     /// Dropped before its folder.
     pub(crate) shard: Shard,
     folder: Option<Folder>,
+    /// Set if the shard outlasts the run. One with a folder doesn't.
+    pub(crate) warm: Option<WarmCore>,
+}
+
+impl Drop for CoreState {
+    fn drop(&mut self) {
+        if let Some(warm) = self.warm.take().filter(|_| !std::thread::panicking()) {
+            warm.keep(std::mem::replace(&mut self.shard, Shard::new(ShardOptions { budget_bytes: 0 })));
+        }
+    }
 }
 
 struct Folder {
@@ -54,7 +67,9 @@ impl CoreState {
     /// The empty state of one core.
     pub(crate) fn open(options: &JobOptions, core: CoreId) -> Result<Self> {
         let budget = ShardOptions { budget_bytes: options.memory_bytes / options.cores };
-        let Some(directory) = &options.state_directory else { return Ok(Self { shard: Shard::new(budget), folder: None }) };
+        let Some(directory) = &options.state_directory else {
+            return Ok(Self { shard: Shard::new(budget), folder: None, warm: None });
+        };
         let path = directory.join(format!("core-{core}"));
         refuse_foreign(&path)?;
         let device = DeviceOptions { io_uring: options.io_uring, ..DeviceOptions::default() };
@@ -67,7 +82,7 @@ impl CoreState {
         let mut shard =
             Shard::with_device(budget, TableLayout::for_device(), opened.device, store).map_err(|e| failed(&path, &e))?;
         shard.set_pressure_gauge(options.pressure.clone());
-        Ok(Self { shard, folder: Some(Folder { path, backend, pressure: options.pressure.clone() }) })
+        Ok(Self { shard, folder: Some(Folder { path, backend, pressure: options.pressure.clone() }), warm: None })
     }
 
     /// With a folder, its path and the limit for each of two kinds of buffer that grow during an epoch: the sinks' changes, and
@@ -79,6 +94,7 @@ impl CoreState {
     /// Called once per turn: frees memory and writes pages. Returns whether more work is ready.
     pub(crate) fn turn(&mut self) -> Result<bool> {
         let more = self.shard.reclaim(RECLAIMED_PAGES);
+        self.warm.iter().for_each(|warm| warm.set_used_bytes(self.shard.used_bytes()));
         if let Some(folder) = &self.folder {
             self.shard.maintain().map_err(|e| failed(&folder.path, &e))?;
         }
@@ -93,6 +109,10 @@ impl CoreState {
     /// Called after each call of a node: writes pages until state and `others_bytes` fit into the budget. Returns whether they
     /// do. Without a folder it only checks.
     pub(crate) fn settle(&mut self, others_bytes: usize) -> Result<bool> {
+        if self.warm.is_some() {
+            self.shard
+                .keep_old_records(self.shard.used_bytes() + others_bytes <= self.shard.budget_bytes() / 100 * ROLLBACK_PERCENT);
+        }
         let Some(folder) = &self.folder else { return Ok(self.shard.used_bytes() + others_bytes <= self.shard.budget_bytes()) };
         // A result based on a failed read must not leave the core.
         if let Some(failure) = self.shard.failure() {

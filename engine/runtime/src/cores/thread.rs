@@ -1,6 +1,7 @@
 //! The thread of a core: it passes the gate stage by stage, then runs the core.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use tiderace_protocol::{Command, Ending};
 
+use crate::checkpoint::WarmState;
 use crate::cluster::Seat;
 use crate::cores::affinity::{Cpu, prefer_node};
 use crate::cores::inline::InlineCore;
@@ -33,6 +35,8 @@ pub(crate) struct CoreThread {
     pub running: Arc<AtomicUsize>,
     /// The CPU to pin it to.
     pub cpu: Option<Cpu>,
+    /// Where its state stays between runs, and the volume with its checkpoints.
+    pub warm: Option<(Arc<WarmState>, PathBuf)>,
 }
 
 /// Calls `work`. Its error or panic fails the job.
@@ -46,6 +50,7 @@ pub(super) fn guarded<T>(core: &mut Core, work: impl FnOnce(&mut Core) -> Result
             (at_node(failure, kind, node), text)
         }
     };
+    core.state.warm = None;
     core.control.fail_by(failure, record);
     None
 }
@@ -70,6 +75,14 @@ impl CoreThread {
 
     fn run(&self, links: Links) {
         let (id, control, gate) = (links.core(), &self.control, &self.gate);
+        // A page stays on the node where it was first touched, so this comes before loading. I/O threads inherit the node.
+        if let Some(node) = self.cpu.and_then(|cpu| cpu.node) {
+            prefer_node(node);
+        }
+        let roll_back = || self.warm.iter().for_each(|(warm, volume)| warm.roll_back(self.seat.worker, id, volume));
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(roll_back)) {
+            return control.fail(panicked(&*panic));
+        }
         let Some(Some(plan)) = self.wait(id, || gate.plan.get()) else { return };
         let opened = catch_unwind(AssertUnwindSafe(|| self.open(plan, links)));
         let mut core = match opened.unwrap_or_else(|panic| Err(panicked(&*panic))) {
@@ -91,11 +104,7 @@ impl CoreThread {
     /// Loads the core's state and opens its nodes; `None` if the job is aborted meanwhile.
     fn open(&self, plan: &CorePlan, links: Links) -> Result<Option<Core>> {
         let (id, control, gate) = (links.core(), &self.control, &self.gate);
-        // A page stays on the node where it was first touched, so this comes before loading. I/O threads inherit the node.
-        if let Some(node) = self.cpu.and_then(|cpu| cpu.node) {
-            prefer_node(node);
-        }
-        let loaded = LoadedCore::load(plan, id)?;
+        let loaded = LoadedCore::load(plan, id, self.warm.as_ref().map(|(warm, _)| warm.take(self.seat.worker, id)))?;
         gate.loaded.fetch_add(1, Ordering::AcqRel);
         control.wake_all();
         let Some(()) = self.wait(id, || gate.may_open.load(Ordering::Acquire).then_some(())) else { return Ok(None) };

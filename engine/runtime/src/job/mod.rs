@@ -164,9 +164,12 @@ impl Job {
         self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
         let gate = Arc::<Gate>::default();
         let mut cpus = cpus_for(&options, tuning, placement.worker).into_iter();
+        let warm = peer.and_then(|worker| worker.warm.clone()).filter(|_| options.state_directory.is_none());
+        let warm = warm.zip(directory.as_ref().map(|directory| directory.path().to_owned()));
         for links in Links::mesh(placement, &credits, &control, remote) {
             let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());
-            let thread = CoreThread { control, gate, seat, running, cpu: cpus.next() }.spawn(&options.name, links)?;
+            let thread =
+                CoreThread { control, gate, seat, running, cpu: cpus.next(), warm: warm.clone() }.spawn(&options.name, links)?;
             self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
         }
         let io_thread =

@@ -11,6 +11,7 @@
 pub(crate) mod describe;
 mod format;
 mod image;
+mod loaded;
 mod restore;
 mod sections;
 mod writer;
@@ -32,6 +33,7 @@ pub(crate) use describe::Described;
 use format::{BlockLocation, ManifestBody, Role, data_name, manifest_name, open_block, role};
 pub(crate) use format::{SectionKind, SectionWriter};
 pub use image::{Image, Part, vnode_of};
+pub use loaded::LoadedShard;
 pub use writer::CheckpointWriter;
 
 /// Maximum number of reads in flight at once.
@@ -159,6 +161,12 @@ impl Checkpoint {
     #[must_use]
     pub fn records(&self) -> u64 {
         self.body.records
+    }
+
+    /// The size of the blocks that a restore reads.
+    #[must_use]
+    pub fn block_bytes(&self) -> u64 {
+        self.body.blocks.iter().map(|block| u64::from(block.bytes)).sum()
     }
 
     /// The owner's note (source positions, watermarks).

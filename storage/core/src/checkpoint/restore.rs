@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use super::format::{BlockLocation, BlockRecord, SectionKind, manifest_name, read_payload};
 use super::image::{Part, vnode_of};
@@ -108,6 +108,8 @@ pub(super) struct Restore<F> {
     /// By table: whether it is ordered, and the width of its values.
     shapes: HashMap<TableId, (bool, usize)>,
     keep_ordered: F,
+    /// If set, other tables are skipped.
+    pub only: Option<HashSet<TableId>>,
     /// Entries of the base that `keep_ordered` has rejected, and whether it has rejected any of the log.
     rejected: u64,
     has_rejected_changes: bool,
@@ -115,7 +117,7 @@ pub(super) struct Restore<F> {
 
 impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
     pub(super) fn new(vnode_count: u32, keep_ordered: F) -> Self {
-        Self { vnode_count, shapes: HashMap::new(), keep_ordered, rejected: 0, has_rejected_changes: false }
+        Self { vnode_count, shapes: HashMap::new(), keep_ordered, only: None, rejected: 0, has_rejected_changes: false }
     }
 
     /// Puts the records of a block into a shard, and returns their number. `is_void` gets a table and the number of a record in
@@ -133,7 +135,8 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         let (mut number, mut kept) = (0, Vec::new());
         for mut run in runs(&records) {
             let BlockRecord { table, kind, value_width, .. } = run[0];
-            let is_skipped = kind == SectionKind::Cleared || is_void(table, number);
+            let is_wanted = self.only.as_ref().is_none_or(|only| only.contains(&table));
+            let is_skipped = !is_wanted || kind == SectionKind::Cleared || is_void(table, number);
             number += run.len() as u64;
             let is_here = match (location.part, kind) {
                 (Part::Ordered, SectionKind::Ordered) => !location.is_log,

@@ -106,6 +106,14 @@ impl OrderedTable {
         }
     }
 
+    /// Stops listing changes, as if the table had never been captured. Returns whether it is known to be as at the last cut.
+    pub(crate) fn forget_captures(&mut self) -> bool {
+        let changes = self.changes.take();
+        self.chunks.iter().for_each(|blocks| blocks.is_captured.store(false, Ordering::Relaxed));
+        self.settle();
+        changes.is_some_and(|changes| changes.journal.is_empty())
+    }
+
     /// Begins a capture of the table, or of its changes since the last one. The cost is per chunk.
     pub(crate) fn begin_capture(&mut self, table: TableId, wants_whole: bool) -> OrderedCapture {
         let is_logged = |changes: &Changes| {

@@ -28,6 +28,9 @@ pub(super) const CHANGED: u64 = CHANGED_EVEN | CHANGED_ODD;
 /// better.
 const LISTED_MIN: usize = 4096;
 const BYTES_PER_LISTED_CHANGE: usize = 64;
+/// Old records are kept up to this size, plus this share of the table. Beyond that, reading the table again costs little more.
+const OLD_BYTES_MIN: usize = 256 << 10;
+const OLD_PART: usize = 4;
 /// Visiting a record counts as this many bytes of a slice.
 pub(super) const VISIT_COST_BYTES: usize = 16;
 /// Approximate length of a run of records.
@@ -61,10 +64,10 @@ pub(super) fn removal_header(hash: u64, key: &[u8]) -> [u8; REMOVAL_BYTES] {
 
 /// Keys that were removed: hash (8), key bytes (4), key.
 #[derive(Debug, Default)]
-struct Removals(Queue);
+pub(super) struct Removals(pub Queue);
 
 impl Removals {
-    fn push(&mut self, hash: u64, key: &[u8]) {
+    pub(super) fn push(&mut self, hash: u64, key: &[u8]) {
         self.0.push(&[&removal_header(hash, key), key]);
     }
 
@@ -121,6 +124,8 @@ pub(super) struct Track {
     is_cleared: bool,
     /// There were too many changes to list.
     is_overflowed: bool,
+    /// The records of the last cut that were changed or removed since, as they were. `None` unless all of them are kept.
+    old: Option<Queue>,
     capture: Option<Box<Capture>>,
 }
 
@@ -140,7 +145,38 @@ impl Stale {
 
 impl Track {
     fn new(capture: Option<Box<Capture>>, stale: Stale) -> Self {
-        Self { changed: Stack::default(), removed: Removals::default(), stale, is_cleared: false, is_overflowed: false, capture }
+        Self {
+            changed: Stack::default(),
+            removed: Removals::default(),
+            stale,
+            is_cleared: false,
+            is_overflowed: false,
+            old: None,
+            capture,
+        }
+    }
+
+    /// Starts to keep old records, at a cut, or gives them up.
+    pub(super) fn keep_old_records(&mut self, keeps: bool) {
+        self.old = keeps.then(Queue::default);
+    }
+
+    /// The old records, if these and the list of changes are complete.
+    pub(super) fn take_old_records(&mut self) -> Option<Queue> {
+        let is_unchanged = self.changed.is_empty() && self.removed.0.len_bytes() == 0;
+        self.old.take().or_else(|| is_unchanged.then(Queue::default)).filter(|_| !self.is_cleared && !self.is_overflowed)
+    }
+
+    /// Called before a record is changed or freed, or gets the interval's bit. `record` begins with it.
+    #[inline(always)]
+    fn keep_old_record(&mut self, record: &[u8], touch: u64, live_bytes: usize) {
+        let Some(old) = &mut self.old else { return };
+        let lengths = Lengths::of(Log::word(record, 0));
+        if old.len_bytes() > OLD_BYTES_MIN + live_bytes / OLD_PART {
+            self.old = None;
+        } else if !lengths.is(touch) {
+            old.push_one(&record[..lengths.size()]);
+        }
     }
 
     /// Records a change in the current interval. `live_bytes` is the table's live size.
@@ -178,6 +214,7 @@ impl Track {
 
     /// Discards the lists of the current interval.
     fn forget_lists(&mut self) {
+        self.old = None;
         // Older stale lists are usually freed by now.
         self.stale = Stale { changed: std::mem::take(&mut self.changed), removed: std::mem::take(&mut self.removed) };
     }
@@ -273,7 +310,8 @@ impl Log {
                 let cleared = c.cleared.as_ref().map_or(0, |l| l.allocated_bytes());
                 size_of::<Capture>() + lists(&c.changed, &c.removed) + c.saved.allocated_bytes() + cleared
             });
-            size_of::<Track>() + lists(&t.changed, &t.removed) + lists(&t.stale.changed, &t.stale.removed) + capture
+            let old = t.old.as_ref().map_or(0, Queue::allocated_bytes);
+            size_of::<Track>() + old + lists(&t.changed, &t.removed) + lists(&t.stale.changed, &t.stale.removed) + capture
         };
         self.track.as_deref().map_or(0, of)
     }
@@ -286,6 +324,7 @@ impl Log {
         let touch = self.touch;
         let page = &mut self.pages[slot];
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
+        track.keep_old_record(&buffer.bytes_mut()[offset..], touch, self.live_bytes);
         track.save_if_needed(&mut buffer.bytes_mut()[offset..], touch, (slot, offset), page.number)
     }
 
@@ -305,6 +344,7 @@ impl Log {
         let (Some(track), page) = (self.track.as_deref_mut(), &mut self.pages[slot]) else { return };
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
         let record = &mut buffer.bytes_mut()[offset..];
+        track.keep_old_record(record, touch, live_bytes);
         let word = track.save_if_needed(record, touch, (slot, offset), page.number);
         Self::set_word(record, 0, word | touch);
         track.list_change(address, page.number, live_bytes);

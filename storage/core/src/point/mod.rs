@@ -10,6 +10,7 @@ mod page;
 mod page_capture;
 mod pending;
 mod pieces;
+mod rollback;
 mod scan;
 
 use std::cell::{Cell, RefCell};

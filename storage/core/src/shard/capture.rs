@@ -205,11 +205,15 @@ pub(super) struct RecordCapture {
 #[derive(Debug, Default)]
 pub(super) struct RecordCaptures {
     /// The version of the last capture.
-    version: Option<u64>,
+    pub(super) version: Option<u64>,
+    /// The number of entries that ordered tables had then.
+    pub(super) ordered_records: u64,
+    /// See [`Shard::keep_old_records`].
+    pub(super) keeps_old_records: bool,
     /// The last capture was abandoned.
     is_broken: bool,
     /// Tables dropped since then.
-    gone: Vec<TableId>,
+    pub(super) gone: Vec<TableId>,
     pub(super) running: Option<RecordCapture>,
 }
 
@@ -270,7 +274,8 @@ impl Shard {
         gone.dedup();
         let mut ordered: Vec<_> = self.ordered.iter_mut().map(|(id, table)| table.begin_capture(*id, is_whole)).collect();
         ordered.sort_unstable_by_key(OrderedCapture::table);
-        (self.captures.version, self.captures.is_broken) = (Some(version), false);
+        self.captures.is_broken = false;
+        self.begin_interval(version);
         self.captures.running = Some(RecordCapture {
             point: point.into(),
             dropped: Vec::new(),
@@ -288,7 +293,14 @@ impl Shard {
     pub fn go_on_from(&mut self, version: u64) {
         assert!(self.durable.is_none() && !self.captures.tracks(), "a shard that was just restored from a capture");
         self.point.values_mut().for_each(PointTable::track_changes);
-        self.captures.version = Some(version);
+        self.begin_interval(version);
+    }
+
+    fn begin_interval(&mut self, version: u64) {
+        (self.captures.version, self.captures.ordered_records) = (Some(version), self.ordered_records());
+        if self.captures.keeps_old_records {
+            self.point.values_mut().for_each(|table| table.keep_old_records(true));
+        }
     }
 
     /// Whether a capture is in progress.

@@ -10,6 +10,7 @@ mod memory;
 mod pending;
 mod record_reads;
 mod restore;
+mod rollback;
 mod scan;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,6 +36,7 @@ use compact::Compaction;
 pub use memory::{BudgetShortfall, NoRoom};
 use pending::Pending;
 pub use pending::{Answer, Operation, Residency, Submitted, Ticket};
+pub(crate) use rollback::Dropped;
 
 /// Identifies a table of a shard. The owner assigns the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -311,16 +313,9 @@ impl Shard {
     ) -> u64 {
         let mut count = 0;
         for table in self.point.values_mut() {
-            let (mut gone, mut found, mut cursor) = (Vec::new(), Vec::new(), Some(0));
-            while let Some(at) = cursor {
-                found.clear();
-                cursor = table.scan(at, 1024, &mut found);
-                let moved = found.iter().filter(|r| vnodes.contains(&crate::checkpoint::vnode_of(table.hash(**r), vnode_count)));
-                gone.extend(moved.map(|r| (table.hash(*r), table.key(*r).to_vec())));
-            }
-            for (hash, key) in gone {
-                count += u64::from(table.remove(hash, &key));
-            }
+            let before = table.len();
+            table.remove_by_hash(|hash| vnodes.contains(&crate::checkpoint::vnode_of(hash, vnode_count)));
+            count += (before - table.len()) as u64;
         }
         for (id, table) in &mut self.ordered {
             let mut gone = Vec::new();
@@ -340,8 +335,11 @@ impl Shard {
     #[must_use]
     pub fn records(&self) -> u64 {
         let point: u64 = self.point.values().map(|table| table.len() as u64).sum();
-        let ordered: u64 = self.ordered.values().map(|table| table.len() as u64).sum();
-        point + ordered
+        point + self.ordered_records()
+    }
+
+    fn ordered_records(&self) -> u64 {
+        self.ordered.values().map(|table| table.len() as u64).sum()
     }
 
     /// The number of records in one table; 0 if there is no such table.

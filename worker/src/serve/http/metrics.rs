@@ -110,6 +110,7 @@ metrics! {
     WORKERS_MISSING = Gauge "tiderace_workers_missing" [] "Other workers that this one cannot reach or refuses.";
     HOSTED_WORKERS = Gauge "tiderace_hosted_workers" [] "Lost workers whose cores this worker runs in their place.";
     COPIES_WANTED = Gauge "tiderace_copies_wanted" [] "On how many volumes each worker's state should be: `spec.storage.copies`, and at most the number of workers. Absent without copies.";
+    STANDBY_SIZE = Gauge "tiderace_standby_state_bytes" [] "Memory with the state of other workers, which this one keeps loaded to take over quickly.";
     COPIES = Gauge "tiderace_copies" [] "The fewest current copies of any worker's state, counting that of the worker that runs it. Absent without copies.";
     VNODES = Gauge "tiderace_worker_vnodes" [] "State partitions (vnodes) that this worker's cores own.";
     RUN = Gauge "tiderace_run" [] "The number of the current or last run. It grows each time the workers start or resume.";
@@ -354,6 +355,7 @@ fn raft(page: &Page, group: &Group, cores: usize) -> prometheus::Result<()> {
     page.set_all(&[
         (WORKERS, group.workers as u64),
         (WORKERS_MISSING, status.peers.iter().filter(|peer| !peer.reachable).count() as u64),
+        (STANDBY_SIZE, group.standby_bytes() as u64),
         (HOSTED_WORKERS, group.taken_over().len() as u64),
         (VNODES, crate::serve::peers::vnodes(&state, group.ordinal, cores).into()),
         (RUN, state.run),

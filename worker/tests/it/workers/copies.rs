@@ -1,5 +1,7 @@
 //! Pods without a bucket, which keep copies of each other's state and lose their volumes.
 
+use std::collections::BTreeSet;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -74,6 +76,42 @@ fn a_job_outlives_lost_volumes_and_changes_without_them() {
     job.await_all_rows();
     pods.terminate_all();
     job.assert_output_of_one_process();
+}
+
+#[test]
+fn a_takeover_and_a_return_find_the_state_in_memory() {
+    let mut pods = pods_with_copies(3);
+    pods.set_job(
+        "SET 'checkpoint.interval' = '1 h';
+         CREATE TABLE ids (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '2000',
+           'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '1000000000');
+         CREATE TABLE counts (id BIGINT, n BIGINT) WITH (connector = 'blackhole');
+         INSERT INTO counts SELECT id % 3000, count(*) FROM ids GROUP BY id % 3000;",
+    );
+    let start_and_read = |pods: &mut Pods| {
+        pods.start_all();
+        pods.all().for_each(|worker| drop(pods.await_status(worker, |status| status["rowsOut"].as_u64() > Some(500))));
+        await_copies(pods, 0);
+    };
+    // The only checkpoint with records is that of this stop.
+    start_and_read(&mut pods);
+    pods.terminate_all();
+    start_and_read(&mut pods);
+    pods.await_metric(2, "tiderace_standby_state_bytes", |bytes| bytes > 10_000.0);
+
+    let await_unread = |pods: &Pods, worker: usize, cores: usize| {
+        until("cores to resume without reading their checkpoint", || {
+            let lines = Vec::from_iter(pods.log(worker).lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
+            let unread = lines.iter().filter(|line| line["read_bytes"] == 0 && line["records"].as_u64() > Some(0));
+            holds(BTreeSet::from_iter(unread.map(|line| line["core"].as_u64())).len() == cores, pods.log(worker))
+        });
+    };
+    lose_with_volume(&mut pods, 1);
+    assert_eq!(await_takeover(&pods, 1), 2);
+    await_unread(&pods, 0, 1);
+    await_unread(&pods, 2, 2);
+    pods.start(1);
+    await_unread(&pods, 1, 1);
 }
 
 #[test]

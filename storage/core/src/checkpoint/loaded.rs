@@ -1,0 +1,176 @@
+//! A checkpoint in memory, which becomes another by reading only the blocks in which they differ.
+//!
+//! Blocks are compared by place and checksum, so the two checkpoints may be in different folders, and need not be related.
+
+use std::collections::BTreeMap;
+
+use hashbrown::{HashMap, HashSet};
+
+use super::format::{BlockLocation, SectionKind, manifest_name, read_payload};
+use super::restore::Restore;
+use super::{Checkpoint, CheckpointError, Checkpoints, Part, damaged, vnode_of};
+use crate::device::Device;
+use crate::shard::{Dropped, Shard, ShardOptions, TableId};
+
+/// A shard in memory that nobody uses, and the checkpoint that it holds.
+#[derive(Debug)]
+pub struct LoadedShard {
+    shard: Shard,
+    held: Option<Checkpoint>,
+    dropped: Dropped,
+}
+
+/// How a part of the next checkpoint relates to what is loaded.
+struct Difference {
+    blocks: Vec<BlockLocation>,
+    /// How many of them are loaded. Without any, the part is replaced.
+    loaded: usize,
+}
+
+impl LoadedShard {
+    /// It holds nothing.
+    #[must_use]
+    pub fn new(options: ShardOptions) -> Self {
+        Self { shard: Shard::new(options), held: None, dropped: Dropped::default() }
+    }
+
+    /// Undoes the changes of `shard` since `checkpoint`, which it has last written or was restored from. Tables that have not
+    /// [kept their old records](Shard::keep_old_records) are read again by [`update`](Self::update); after a later cut, all are.
+    #[must_use]
+    pub fn rolled_back(mut shard: Shard, checkpoint: Checkpoint) -> Self {
+        match shard.roll_back(checkpoint.version(), checkpoint.records()) {
+            Some(dropped) => Self { shard, held: Some(checkpoint), dropped },
+            None => Self::new(ShardOptions { budget_bytes: shard.budget_bytes() }),
+        }
+    }
+
+    /// The memory that it takes.
+    #[must_use]
+    pub fn used_bytes(&self) -> usize {
+        self.shard.used_bytes()
+    }
+
+    /// The shard, as [`Checkpoints::restore`] would leave it. Call [`update`](Self::update) first.
+    #[must_use]
+    pub fn into_shard(mut self, options: ShardOptions) -> Shard {
+        self.shard.set_options(options);
+        self.shard
+    }
+
+    /// Makes it hold `next`, one of `checkpoints`. Also returns the size of the blocks that were needed for that.
+    pub fn update(self, checkpoints: &mut Checkpoints<impl Device>, next: &Checkpoint) -> Result<(Self, u64), CheckpointError> {
+        let Self { mut shard, held, dropped } = self;
+        let mut held = held.filter(|held| held.vnode_count() == next.vnode_count()).as_ref().map(by_part).unwrap_or_default();
+        if dropped.has_ordered {
+            held.remove(&Part::Ordered);
+        }
+        let difference = |(part, blocks): (Part, Vec<BlockLocation>)| {
+            let loaded = held.get(&part).filter(|held| blocks.starts_with(held)).map_or(0, Vec::len);
+            (part, Difference { blocks, loaded })
+        };
+        let parts: BTreeMap<Part, Difference> = by_part(next).into_iter().map(difference).collect();
+        let is_replaced = |part: &&Part| **part != Part::Ordered && parts.get(*part).is_none_or(|of| of.loaded == 0);
+        let replaced = Vec::from_iter(held.keys().filter(is_replaced).copied());
+        // Removing a record costs more than loading one.
+        let bytes = if 3 * replaced.len() >= held.len() {
+            shard = Shard::new(ShardOptions { budget_bytes: shard.budget_bytes() });
+            checkpoints.restore(next, &mut shard, 0..next.vnode_count(), |_, _| true).map(|_| next.block_bytes())?
+        } else {
+            let reread = read_tables_again(checkpoints, &mut shard, next, &parts, dropped.point)?;
+            remove_outdated(checkpoints, &mut shard, next.vnode_count(), &parts, &replaced)?;
+            reread + add_blocks(checkpoints, &mut shard, next, &parts)?
+        };
+        Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default() }, bytes))
+    }
+}
+
+/// The blocks of each part, in the order in which they are applied.
+fn by_part(checkpoint: &Checkpoint) -> BTreeMap<Part, Vec<BlockLocation>> {
+    let (mut parts, blocks) = (BTreeMap::<Part, Vec<BlockLocation>>::new(), &checkpoint.body.blocks);
+    for block in blocks.iter().filter(|block| !block.is_log).chain(blocks.iter().filter(|block| block.is_log)) {
+        parts.entry(block.part).or_default().push(*block);
+    }
+    parts
+}
+
+fn size_of_blocks(blocks: &[BlockLocation]) -> u64 {
+    blocks.iter().map(|block| u64::from(block.bytes)).sum()
+}
+
+/// The vnodes whose loaded blocks stay valid.
+fn kept(parts: &BTreeMap<Part, Difference>) -> impl Iterator<Item = (&Part, &Difference)> {
+    parts.iter().filter(|(part, of)| **part != Part::Ordered && of.loaded > 0)
+}
+
+/// A block has records of several tables, so all are read.
+fn read_tables_again(
+    checkpoints: &mut Checkpoints<impl Device>,
+    shard: &mut Shard,
+    next: &Checkpoint,
+    parts: &BTreeMap<Part, Difference>,
+    tables: HashSet<TableId>,
+) -> Result<u64, CheckpointError> {
+    if tables.is_empty() {
+        return Ok(0);
+    }
+    shard.retain_tables(true, |id, _| !tables.contains(&id));
+    let mut restore = Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true);
+    restore.only = Some(tables);
+    let loaded = kept(parts).map(|(_, of)| &of.blocks[..of.loaded]);
+    loaded.map(|blocks| checkpoints.restore_part(blocks, shard, &mut restore).map(|()| size_of_blocks(blocks))).sum()
+}
+
+/// Removes the records of the `replaced` vnodes, and of tables that a new block clears.
+fn remove_outdated(
+    checkpoints: &mut Checkpoints<impl Device>,
+    shard: &mut Shard,
+    vnode_count: u32,
+    parts: &BTreeMap<Part, Difference>,
+    replaced: &[Part],
+) -> Result<(), CheckpointError> {
+    let mut cleared = HashMap::<TableId, HashSet<Part>>::new();
+    let added = Vec::from_iter(kept(parts).flat_map(|(_, of)| &of.blocks[of.loaded..]).copied());
+    checkpoints.read_blocks(&added, |location, payload| {
+        let read = read_payload(payload, |record| {
+            if record.kind == SectionKind::Cleared {
+                cleared.entry(record.table).or_default().insert(location.part);
+            }
+        });
+        read.ok_or_else(|| damaged(location, "has invalid records"))
+    })?;
+    let kept_count = kept(parts).count();
+    shard.retain_tables(parts.get(&Part::Ordered).is_some_and(|of| of.loaded > 0), |id, table| {
+        let mut outdated = cleared.remove(&id).unwrap_or_default();
+        if outdated.len() == kept_count {
+            return false;
+        }
+        outdated.extend(replaced);
+        if !outdated.is_empty() {
+            let is_outdated = Vec::from_iter((0..vnode_count).map(|vnode| outdated.contains(&Part::Vnode(vnode))));
+            table.remove_by_hash(|hash| is_outdated[vnode_of(hash, vnode_count) as usize]);
+        }
+        true
+    });
+    Ok(())
+}
+
+fn add_blocks(
+    checkpoints: &mut Checkpoints<impl Device>,
+    shard: &mut Shard,
+    next: &Checkpoint,
+    parts: &BTreeMap<Part, Difference>,
+) -> Result<u64, CheckpointError> {
+    let (mut restore, mut bytes) = (Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true), 0);
+    for blocks in parts.values().map(|of| &of.blocks[of.loaded..]) {
+        checkpoints.restore_part(blocks, shard, &mut restore)?;
+        bytes += size_of_blocks(blocks);
+    }
+    if shard.records() != next.records() {
+        let because = format!("found {} records, expected {}", shard.records(), next.records());
+        return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,204 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{SimDevice, TableLayout};
+
+const OPTIONS: ShardOptions = ShardOptions { budget_bytes: usize::MAX };
+const TINY: TableLayout =
+    TableLayout { page_bits: 9, index_bits: 1, segment_bits: 3, tag_bits: 8, block_bits: 7, chunk_blocks: 4 };
+const VNODES: u32 = 16;
+/// Tables from this one on are ordered.
+const FIRST_ORDERED: u64 = 3;
+
+/// Values by table and key.
+type Content = BTreeMap<(u64, u64), Vec<u8>>;
+
+/// A table, and the keys with the length of their new values.
+#[derive(Clone, Debug)]
+enum Change {
+    Put(u64, Vec<u64>, usize),
+    Remove(u64, Vec<u64>),
+    Clear(u64),
+    Drop(u64),
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Change(Change),
+    /// With the changes between its slices.
+    Checkpoint(Vec<Change>),
+    /// Whether the last checkpoint is given up, too.
+    RollBack(bool),
+    KeepOldRecords(bool),
+    Follow,
+}
+
+/// Keys below 1000 are in two vnodes, which are therefore merged before the others.
+fn hash(key: u64) -> u64 {
+    key.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> if key < 1000 { 3 } else { 0 }
+}
+
+fn content(shard: &Shard) -> Content {
+    let (mut all, number) = (Content::new(), |key: &[u8]| u64::from_be_bytes(key.try_into().unwrap()));
+    for (id, table) in shard.point_tables() {
+        let mut found = Vec::new();
+        assert_eq!(table.scan(0, table.len() + 1, &mut found), None);
+        for key in found.into_iter().map(|record| table.key(record)) {
+            all.insert((id.0, number(key)), table.get(hash(number(key)), key).unwrap().to_vec());
+        }
+    }
+    for (id, table) in shard.ordered_tables() {
+        table.for_each(|key, value| drop(all.insert((id.0, number(key)), value.to_vec())));
+    }
+    all
+}
+
+struct Owner {
+    shard: Shard,
+    model: Content,
+    checkpoints: Checkpoints<SimDevice>,
+    /// The last two.
+    written: Vec<(Checkpoint, Content)>,
+    changes: u8,
+}
+
+impl Owner {
+    /// With a checkpoint of `keys` in each table.
+    fn new(layout: TableLayout, keys: std::ops::Range<u64>) -> Self {
+        let (shard, checkpoints) = (Shard::with_layout(OPTIONS, layout), Checkpoints::open(SimDevice::new(1), 2).unwrap());
+        let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0 };
+        this.shard.keep_old_records(true);
+        (0..=FIRST_ORDERED).for_each(|table| this.change(&Change::Put(table, keys.clone().collect(), 8)));
+        this.checkpoint(&[]);
+        this
+    }
+
+    fn change(&mut self, change: &Change) {
+        self.changes = self.changes.wrapping_add(1);
+        match *change {
+            Change::Put(table, ref keys, bytes) => {
+                let value = vec![self.changes; bytes];
+                for key in keys {
+                    match table {
+                        FIRST_ORDERED.. => self.shard.ordered(TableId(table)).put(&key.to_be_bytes(), &value),
+                        _ => _ = self.shard.point(TableId(table), 8).put(hash(*key), &key.to_be_bytes(), &value),
+                    }
+                    self.model.insert((table, *key), value.clone());
+                }
+            }
+            Change::Remove(table, ref keys) => {
+                for key in keys {
+                    let was_there = match table {
+                        FIRST_ORDERED.. => self.shard.ordered(TableId(table)).remove(&key.to_be_bytes()),
+                        _ => self.shard.point(TableId(table), 8).remove(hash(*key), &key.to_be_bytes()),
+                    };
+                    assert_eq!(was_there, self.model.remove(&(table, *key)).is_some());
+                }
+            }
+            Change::Clear(table) => self.shard.point(TableId(table), 8).clear(),
+            Change::Drop(table) => self.shard.drop_table(TableId(table)),
+        }
+        if let Change::Clear(table) | Change::Drop(table) = change {
+            self.model.retain(|(of, _), _| of != table);
+        }
+    }
+
+    fn checkpoint(&mut self, meanwhile: &[Change]) {
+        let (base, model) = (self.written.last().map(|(last, _)| last.version()), self.model.clone());
+        let (version, mut blocks) = (base.unwrap_or(0) + 1, Vec::new());
+        let kind = self.shard.begin_capture(version, base).unwrap();
+        for change in meanwhile {
+            self.shard.capture_slice(200, &mut blocks);
+            self.change(change);
+        }
+        while self.shard.capture_slice(1 << 20, &mut blocks) {}
+        let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
+        writer.begin_all(kind);
+        blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+        writer.compact().unwrap();
+        self.written.drain(..self.written.len().saturating_sub(1));
+        self.written.push((writer.commit(model.len() as u64, b"").unwrap(), model));
+    }
+
+    /// Brings `loaded` to the last checkpoint.
+    fn update(&mut self, loaded: LoadedShard) -> (LoadedShard, u64) {
+        let (last, model) = self.written.last().unwrap();
+        let (loaded, bytes) = loaded.update(&mut self.checkpoints, last).unwrap();
+        assert!(content(&loaded.shard) == *model);
+        (loaded, bytes)
+    }
+
+    /// Returns the bytes that it has read.
+    fn roll_back(&mut self, drops_last: bool) -> u64 {
+        let shard = std::mem::replace(&mut self.shard, Shard::new(OPTIONS));
+        let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
+        self.written.truncate(if drops_last { 1 } else { 2 });
+        let ((loaded, bytes), (last, model)) = (self.update(loaded), self.written.last().unwrap());
+        (self.shard, self.model) = (loaded.into_shard(OPTIONS), model.clone());
+        self.shard.keep_old_records(true);
+        self.shard.go_on_from(last.version());
+        self.checkpoints.forget_newer(last.version()).unwrap();
+        bytes
+    }
+}
+
+fn any_change() -> impl Strategy<Value = Change> {
+    let (tables, keys) = (0..FIRST_ORDERED + 2, || {
+        let range = (900_u64..1300, 0_u64..200).prop_map(|(from, count)| Vec::from_iter(from..from + count));
+        prop_oneof![range, prop::collection::vec(900_u64..1400, 0..12)]
+    });
+    prop_oneof![
+        10 => (tables.clone(), keys(), prop_oneof![Just(8), 0_usize..40]).prop_map(|(table, keys, bytes)| Change::Put(table, keys, bytes)),
+        6 => (tables.clone(), keys()).prop_map(|(table, keys)| Change::Remove(table, keys)),
+        1 => (0..FIRST_ORDERED).prop_map(Change::Clear),
+        1 => tables.prop_map(Change::Drop),
+    ]
+}
+
+fn any_step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => any_change().prop_map(Step::Change),
+        5 => prop::collection::vec(any_change(), 0..4).prop_map(Step::Checkpoint),
+        3 => prop::bool::weighted(0.2).prop_map(Step::RollBack),
+        1 => any::<bool>().prop_map(Step::KeepOldRecords),
+        3 => Just(Step::Follow),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn a_shard_that_is_rolled_back_or_follows_has_the_content_of_the_checkpoint(steps in prop::collection::vec(any_step(), 1..30)) {
+        let (mut owner, mut follower) = (Owner::new(TINY, 980..1300), LoadedShard::new(OPTIONS));
+        for step in steps {
+            match step {
+                Step::Change(change) => owner.change(&change),
+                Step::Checkpoint(meanwhile) => owner.checkpoint(&meanwhile),
+                Step::RollBack(drops_last) => _ = owner.roll_back(drops_last),
+                Step::KeepOldRecords(keeps) => owner.shard.keep_old_records(keeps),
+                Step::Follow => follower = owner.update(follower).0,
+            }
+        }
+        owner.checkpoint(&[]);
+        owner.update(LoadedShard::new(OPTIONS));
+    }
+}
+
+#[test]
+fn only_changes_are_read_unless_most_of_a_table_has_changed() {
+    let mut owner = Owner::new(TableLayout::default(), 1000..21_000);
+    let (follower, whole_bytes) = owner.update(LoadedShard::new(OPTIONS));
+    let few = [Change::Put(0, (20_900..21_100).collect(), 8), Change::Remove(1, (2000..2100).collect())];
+    few.iter().for_each(|change| owner.change(change));
+    owner.change(&Change::Put(FIRST_ORDERED, vec![5000], 8));
+    owner.checkpoint(&[]);
+    assert!(owner.update(follower).1 < whole_bytes / 100);
+    few.iter().for_each(|change| owner.change(change));
+    assert_eq!(owner.roll_back(false), 0);
+
+    let before_bytes = owner.shard.used_bytes();
+    owner.change(&Change::Put(0, (1000..21_000).collect(), 8));
+    assert!(owner.shard.used_bytes() < before_bytes + (256 << 10), "old records are given up");
+    assert!(owner.roll_back(false) > whole_bytes / 2);
+}
