@@ -96,6 +96,9 @@ pub struct ServingStatus {
     /// The ConfigMap whose key `ca.crt` verifies the server, if the operator issues its certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_config_map: Option<String>,
+    /// The pod that the Service selects while it does the work of worker 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_pod: Option<String>,
 }
 
 /// A role with its password: an item of the list in [`ROLES_FILE`](crate::admin::ROLES_FILE).

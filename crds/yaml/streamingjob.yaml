@@ -1611,6 +1611,10 @@ spec:
                     maximum: 65535.0
                     minimum: 0.0
                     type: integer
+                  standbyPod:
+                    description: The pod that the Service selects while it does the work of worker 0.
+                    nullable: true
+                    type: string
                 required:
                 - host
                 - httpsPort

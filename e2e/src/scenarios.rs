@@ -113,6 +113,7 @@ pub const ALL: &[Scenario] = &[
     Scenario { limit: secs(900), ..alone!(autoscale::job_grows_and_shrinks_with_its_load) },
     alone!(failover::lost_worker_fails_over),
     Scenario { limit: secs(900), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
+    alone!(serving::clients_follow_a_failover),
     alone!(failover::isolated_worker_fails_over),
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_volumes) },
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_s3) },

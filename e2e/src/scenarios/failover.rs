@@ -69,12 +69,12 @@ fn apart(job: Value) -> Value {
     with(job, "/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution", rule)
 }
 
-async fn pod(job: &Job, name: &str) -> Result<Pod> {
+pub(super) async fn pod(job: &Job, name: &str) -> Result<Pod> {
     job.pods().await?.into_iter().find(|pod| pod.name_any() == name).with_context(|| format!("{name} is missing"))
 }
 
 /// Waits until the status and the metrics of the pod `witness` say that every worker's state has two copies.
-async fn until_copied(job: &Job, witness: &str) -> Result<()> {
+pub(super) async fn until_copied(job: &Job, witness: &str) -> Result<()> {
     until("every state has two copies", RECOVERY, async || {
         let (pod, job) = (pod(job, witness).await?, job.get().await?);
         let copies = (metric(&pod, "tiderace_copies").await?, metric(&pod, "tiderace_copies_wanted").await?);
@@ -176,7 +176,7 @@ async fn until_written(servers: &Servers, expected: &Totals) -> Result<()> {
 }
 
 /// Waits until no worker hosts another.
-async fn handed_back(job: &Job) -> Result<()> {
+pub(super) async fn handed_back(job: &Job) -> Result<()> {
     until("every worker does its own work", RECOVERY, async || {
         for pod in job.pods().await? {
             ensure!(metric(&pod, "tiderace_hosted_workers").await? == 0.0, "{} hosts another", pod.name_any());

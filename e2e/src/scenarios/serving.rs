@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::chaos::node_of;
+use super::failover::{handed_back, pod, until_copied};
 use super::plugin;
 use crate::cluster::{cache, checkout, output};
 use crate::job::Job;
@@ -85,18 +87,48 @@ async fn set_password(ns: &Namespace, password: &str) -> Result<()> {
     ns.apply(&secret).await.map(drop)
 }
 
-/// Orders go in and totals come out, through a change of password, a kill and a rescale.
-pub async fn serving(ns: Namespace) -> Result<()> {
-    set_password(&ns, "first").await?;
+/// Starts the example, and sends its first order.
+async fn start(ns: &Namespace) -> Result<(Job, Client<'_>)> {
+    set_password(ns, "first").await?;
     let path = checkout().join("examples/kubernetes/shop.yaml").display().to_string();
     ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
-    let job = Job::named(&ns, "shop");
+    let job = Job::named(ns, "shop");
     let status = job.ready("Running").await?["status"]["serving"].take();
     let text = |value: &Value| value.as_str().map(str::to_owned).with_context(|| format!("status.serving is {status}"));
-    let mut client = Client { ns: &ns, host: text(&status["host"])?, ca: cache()?.join("shop-ca.crt"), password: "first" };
+    let client = Client { ns, host: text(&status["host"])?, ca: cache()?.join("shop-ca.crt"), password: "first" };
     std::fs::write(&client.ca, text(&ns.get("v1", "ConfigMap", &text(&status["caConfigMap"])?).await?["data"]["ca.crt"])?)?;
     client.order(1).await?;
+    Ok((job, client))
+}
 
+/// While the node of worker 0 is drained, the Service leads to its standby.
+pub async fn clients_follow_a_failover(ns: Namespace) -> Result<()> {
+    let ((job, client), cluster) = (start(&ns).await?, ns.cluster());
+    job.patch(json!({"replicas": 3, "storage": {"copies": 2}})).await?;
+    job.ready_within("Running", secs(180)).await?;
+    until_copied(&job, "shop-1").await?;
+    client.order(2).await?;
+    let node = node_of(&pod(&job, "shop-0").await?)?;
+    cluster.kubectl(&["cordon", &node]).await?;
+    let outcome = async {
+        cluster.kubectl(&["-n", ns.name(), "delete", "pod", "shop-0"]).await?;
+        client.order(3).await?;
+        ensure!(job.get().await?["status"]["serving"]["standbyPod"].is_string(), "the status names no standby");
+        ensure!(console_status(&ns).await?.contains("shop"), "the plugin doesn't reach the console");
+        Ok(())
+    }
+    .await;
+    cluster.kubectl(&["uncordon", &node]).await?;
+    outcome?;
+    handed_back(&job).await?;
+    client.order(4).await?;
+    job.delete().await?;
+    job.gone(secs(90)).await
+}
+
+/// Orders go in and totals come out, through a change of password, a kill and a rescale.
+pub async fn serving(ns: Namespace) -> Result<()> {
+    let (job, mut client) = start(&ns).await?;
     let worker = job.incarnation().await?;
     set_password(&ns, "second").await?;
     until("the old password is refused", secs(120), async || {

@@ -669,6 +669,23 @@ async fn a_deletion_without_its_final_snapshot_keeps_the_volumes() {
 }
 
 #[tokio::test]
+async fn the_service_for_clients_follows_the_work_of_worker_0() {
+    let mut world = new_world();
+    world.server.state().workers.ordered.is_shared = true;
+    start(&mut world, json!({"replicas": 3, "config": {"checkpoint.directory": "s3://b/orders"}, "serving": {}})).await;
+    let selects = |server: &ApiServer, pod: &str| {
+        server.get("services", "orders-sql").unwrap()["spec"]["selector"]["statefulset.kubernetes.io/pod-name"] == pod
+    };
+    assert!(selects(&world.server, "orders-0"));
+    world.server.state().workers.no_room = true;
+    world.server.state().remove(&("pods".into(), "shop".into(), "orders-0".into()));
+    world.until("clients reach the standby", |server| selects(server, "orders-1")).await;
+    assert_eq!(status(&world)["serving"]["standbyPod"], "orders-1");
+    world.server.state().workers.no_room = false;
+    world.until("they reach the first pod again", |server| selects(server, "orders-0")).await;
+}
+
+#[tokio::test]
 async fn a_change_waits_while_a_hosted_worker_has_no_node() {
     let mut world = new_world();
     world.server.state().workers.ordered.is_shared = true;

@@ -10,7 +10,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_planner::plan::JobPlan;
 use tiderace_runtime::runtime::remote::{StorageProbe, WorkingDirectory};
-use tiderace_runtime::runtime::{Job, Worker};
+use tiderace_runtime::runtime::{Job, JobOptions, Worker};
 
 use super::leases::Leases;
 use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, preload, self_check, standby};
@@ -49,6 +49,16 @@ pub struct Failover<'a> {
     pub progress: &'a (dyn Fn(&str) + Sync),
     /// The events of a worker that it has taken over, which runs on another thread.
     pub events_of: &'a (dyn Fn(usize) -> Box<dyn Events> + Sync),
+    /// The memory that it needs for clients once it has taken over from worker 0.
+    pub serving_bytes: usize,
+}
+
+impl Member<'_> {
+    /// The memory for all state in this process while it holds `leases`.
+    pub(super) fn state_bytes(&self, options: &JobOptions, leases: &Leases) -> usize {
+        let serving = self.failover.as_ref().filter(|_| self.group.ordinal != 0 && leases.of(0).is_some());
+        options.memory_bytes.saturating_sub(serving.map_or(0, |failover| failover.serving_bytes))
+    }
 }
 
 impl Runner<'_> {
@@ -64,7 +74,7 @@ impl Runner<'_> {
             self.wait_for_repair(group, events)?;
             // The job goes on without this worker until it has loaded its state.
             if group.copies().is_some_and(|copies| copies.standbys(group.ordinal).contains(&group.ordinal)) {
-                let loading = spawn(scope, "preload", || preload::load(group, &self.options, group.ordinal))?;
+                let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
                 while !loading.is_finished() {
                     events.idle();
                     thread::sleep(IDLE_POLL_INTERVAL);
@@ -77,7 +87,7 @@ impl Runner<'_> {
             };
             if let Some(probe) = failover.filter(|_| group.workers >= WORKERS_MIN).and_then(probe) {
                 spawn(scope, "self-check", move || self_check::run(group, probe, &end))?;
-                spawn(scope, "preload", move || preload::run(group, &self.options, &loading_end))?;
+                spawn(scope, "preload", move || preload::run(member, &self.options, &loading_end))?;
             }
             let mut running = BTreeSet::from([group.ordinal]);
             let mut before_run = |leases: &Leases| {
@@ -221,7 +231,8 @@ impl Membership for LeaseHolder<'_> {
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
         // The workers in this process share its memory and its CPUs.
         let (mut options, shares) = (runner.options.clone(), self.joined_with.numbers.len());
-        (options.memory_bytes, options.pin) = (options.memory_bytes / shares, options.pin && shares == 1);
+        (options.memory_bytes, options.pin) =
+            (member.state_bytes(&options, &self.joined_with) / shares, options.pin && shares == 1);
         let run =
             (!runner.stop.is_requested()).then(|| runner::start(Arc::new(plan), options, Some(worker), events)).transpose()?;
         if let Some(run) = run.as_ref().filter(|_| ordinal == member.group.ordinal) {

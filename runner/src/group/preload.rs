@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_runtime::runtime::JobOptions;
 
-use super::Group;
+use super::Member;
 
 /// How often it looks for a new checkpoint, and checks that the memory suffices.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -13,31 +13,34 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REST_FACTOR: u32 = 19;
 
 /// Returns when the sender of `end` is dropped.
-pub(super) fn run(group: &Group, options: &JobOptions, end: &Receiver<()>) {
-    let (mut loaded, mut rests_until) = (None, Instant::now());
+pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>) {
+    let (group, mut loaded, mut rests_until) = (member.group, None, Instant::now());
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // A claim changes the record after the lease, so in this order a worker that is being taken over is in one of the two.
         let mut followed = Vec::from_iter((0..group.workers).filter(|worker| group.has_copy_of(*worker)));
         let running = Vec::from_iter(group.leases().numbers.into_keys());
         followed.retain(|worker| !running.contains(worker));
-        group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, options.memory_bytes);
+        group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
         let (state, began) = (group.state(), Instant::now());
         let wanted = Some((state.complete, state.run, followed.clone()));
         // While no rows flow, a takeover may be near.
         if wanted != loaded && (began >= rests_until || state.started_us.is_none() || state.stop.is_some()) {
-            followed.into_iter().for_each(|worker| load(group, options, worker));
+            followed.into_iter().for_each(|worker| load(member, options, worker));
             (loaded, rests_until) = (wanted, Instant::now() + began.elapsed() * REST_FACTOR);
         }
     }
 }
 
 /// Loads the newest checkpoint in this volume's copy of a worker's state, as far as the memory allows.
-pub(super) fn load(group: &Group, options: &JobOptions, worker: usize) {
+pub(super) fn load(member: &Member<'_>, options: &JobOptions, worker: usize) {
+    let group = member.group;
     let (Some(copies), Some(checkpoints), None) = (group.copies(), &options.checkpoints, &options.state_directory) else {
         return;
     };
     // Its holder may remove files meanwhile, and damage is for the scrub to find.
-    if let Err(error) = group.warm.follow(worker, &copies.path_of(worker, &checkpoints.directory), options.memory_bytes) {
+    if let Err(error) =
+        group.warm.follow(worker, &copies.path_of(worker, &checkpoints.directory), member.state_bytes(options, &group.leases()))
+    {
         tracing::debug!("cannot load the state of worker {worker} now: {}", error.message);
     }
 }

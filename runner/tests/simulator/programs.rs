@@ -260,6 +260,7 @@ impl Launch {
                     output,
                     progress: &say,
                     events_of: &take_over,
+                    serving_bytes: 0,
                 });
                 let member = Member { group, plan: &new_plan, plan_hash: "", expects_checkpoint: false, job_uid: None, failover };
                 runner.run_as(&member, plan, &mut observer)?

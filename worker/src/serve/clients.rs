@@ -1,14 +1,16 @@
-//! A pod's part in `spec.serving`: worker 0 opens the ports, and every worker sends it samples for the console.
+//! A pod's part in `spec.serving`: the one that runs worker 0 opens the ports, and all others send it samples for the console.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use tiderace_console::{SAMPLE_INTERVAL, Sample};
 use tiderace_crds::admin::RoleEntry;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::Job;
+use tiderace_engine::sync::lock;
 use tiderace_runner::RunEnd;
+use tiderace_runner::group::standby_for;
 use tiderace_views::{ViewState, ViewStatus};
 
 use super::credentials::Credentials;
@@ -27,8 +29,12 @@ enum Watched {
 
 pub(crate) struct Clients {
     ordinal: usize,
-    /// Only worker 0 has one.
-    pub server: Option<Server>,
+    flags: ServeArgs,
+    runtime: tokio::runtime::Handle,
+    /// Always on worker 0, and on another for as long as it does the work of worker 0.
+    server: Mutex<Option<Arc<Server>>>,
+    /// Those of the server.
+    credentials: Mutex<Option<Credentials>>,
     /// This worker, and those that it has taken over.
     workers: Mutex<BTreeMap<usize, Watched>>,
     is_reload_failing: AtomicBool,
@@ -43,24 +49,59 @@ impl std::fmt::Debug for Clients {
 impl Clients {
     /// Starts serving for the rest of the process's life.
     pub(super) async fn start(host: &Arc<Host>, flags: &ServeArgs, ordinal: usize, transfer: Arc<Transfer>) -> Result<()> {
-        let (server, credentials) = if ordinal == 0 { Some(open(host, flags).await?) } else { None }.unzip();
-        let this = Arc::new(Self { ordinal, server, workers: Mutex::default(), is_reload_failing: AtomicBool::new(false) });
+        let (flags, runtime) = (flags.clone(), tokio::runtime::Handle::current());
+        let (server, credentials, workers, is_reload_failing) = Default::default();
+        let this = Arc::new(Self { ordinal, flags, runtime, server, credentials, workers, is_reload_failing });
+        if ordinal == 0 {
+            this.open(host).await?;
+        }
         host.set_clients(this.clone());
         let host = host.clone();
-        let thread =
-            std::thread::Builder::new().name("samples".to_owned()).spawn(move || match this.server.as_ref().zip(credentials) {
-                Some((server, credentials)) => this.maintain(&host, server, credentials),
-                None => transfer.send_samples(|| this.samples(&host)),
-            });
+        let thread = std::thread::Builder::new().name("samples".to_owned()).spawn(move || this.maintain(&host, &transfer));
         thread.map(drop).map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))
     }
 
-    fn maintain(&self, host: &Host, server: &Server, mut credentials: Credentials) {
+    pub fn server(&self) -> Option<Arc<Server>> {
+        lock(&self.server).clone()
+    }
+
+    async fn open(&self, host: &Host) -> Result<()> {
+        let (server, credentials) = open(host, &self.flags).await?;
+        *lock(&self.credentials) = Some(credentials);
+        *lock(&self.server) = Some(Arc::new(server));
+        Ok(())
+    }
+
+    /// Opens the ports in place of worker 0, unless they are open. The job goes on without them if that fails.
+    pub fn take_over(&self, host: &Host) -> Option<Arc<Server>> {
+        if self.server().is_none()
+            && let Err(error) = self.runtime.block_on(self.open(host))
+        {
+            tracing::warn!(code = %error.code, hint = error.hint, "cannot serve the clients of worker 0: {}", error.message);
+        }
+        self.server()
+    }
+
+    /// Closes those ports and their connections, so that clients look for worker 0 again.
+    pub fn hand_back(&self, host: &Host) {
+        let server = lock(&self.server).take();
+        server.iter().for_each(|server| server.close());
+        *lock(&self.credentials) = None;
+        host.set_unserved_views(Vec::new());
+    }
+
+    fn maintain(&self, host: &Host, transfer: &Transfer) {
+        let mut connection = None;
         loop {
-            self.is_reload_failing.store(!credentials.reload(), Ordering::Relaxed);
-            self.samples(host).into_iter().for_each(|sample| server.record(sample));
-            if let Some(views) = server.views() {
-                host.set_unserved_views(unserved(&views, &credentials.roles));
+            if let Some(server) = self.server() {
+                self.samples(host).into_iter().for_each(|sample| server.record(sample));
+                if let Some(credentials) = &mut *lock(&self.credentials) {
+                    self.is_reload_failing.store(!credentials.reload(), Ordering::Relaxed);
+                    server.views().iter().for_each(|views| host.set_unserved_views(unserved(views, &credentials.roles)));
+                }
+            } else {
+                let serving = host.group().and_then(|group| standby_for(&group.state(), 0)).unwrap_or(0);
+                transfer.send_samples(serving, &self.samples(host), &mut connection);
             }
             std::thread::sleep(SAMPLE_INTERVAL);
         }
@@ -71,7 +112,7 @@ impl Clients {
     }
 
     fn workers(&self) -> MutexGuard<'_, BTreeMap<usize, Watched>> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.workers)
     }
 
     /// Samples a worker's run for as long as it exists.
@@ -79,11 +120,11 @@ impl Clients {
         self.workers().insert(worker, Watched::Run(Arc::downgrade(job)));
     }
 
-    /// Ends this worker's own run. A finished job stays readable.
-    pub fn end_run(&self, host: &Host, job: &Job, end: &RunEnd) {
+    /// Ends a worker's run. A finished job stays readable.
+    pub fn end_run(&self, host: &Host, worker: usize, job: &Job, end: &RunEnd) {
         if matches!(end, RunEnd::Finished) {
-            self.workers().insert(self.ordinal, Watched::Finished(Box::new(serving::sample(self.ordinal, Some(job), None))));
-        } else if let Some(server) = &self.server {
+            self.workers().insert(worker, Watched::Finished(Box::new(serving::sample(worker, Some(job), None))));
+        } else if let Some(server) = self.server().filter(|_| worker == 0) {
             server.end_run();
             if let RunEnd::Interrupted(reason) = end {
                 server.record_interruption(host.redact(reason));

@@ -329,7 +329,7 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
 }
 
 /// Plans the job and runs it to its end, unless it has ended before.
-fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, membership: Membership, orders: &Orders) {
+fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership: Membership, orders: &Orders) {
     let ended = match membership.is_donor() {
         true => setup::donate(host, file, arguments, &membership, orders),
         false => runs::run_job(host, file, arguments, membership, orders),

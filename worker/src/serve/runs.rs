@@ -1,6 +1,7 @@
 //! Hands a pod's job to the runner, and records its end.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::StatusReply;
@@ -19,11 +20,11 @@ use super::volume::{end_mark, exceptions, fence, owner};
 use crate::cli::args::ServeArgs;
 use crate::job::job_file::JobFile;
 use crate::job::plan_check;
-use crate::serving::ingest;
+use crate::serving::{Resources, ingest};
 
 /// Runs the job to its end, unless it has ended before. Blocks.
 pub(crate) fn run_job(
-    host: &Host,
+    host: &Arc<Host>,
     file: &JobFile,
     arguments: &ServeArgs,
     mut membership: Membership,
@@ -53,8 +54,9 @@ pub(crate) fn run_job(
     let output = OutputFolders::new(&plan, start.identity(), start.epoch, group);
     let progress = &|text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
     let events_of = &|ordinal| {
-        let ingest_folder = group.copies().zip(setup.ingest_folder()).map(|(copies, folder)| copies.path_of(ordinal, folder));
-        Box::new(TakenOver { ordinal, clients: host.clients().cloned(), ingest_folder }) as Box<dyn Events>
+        let ingest_folder =
+            group.copies().zip(setup.serving.ingest_folder.as_ref()).map(|(copies, own)| copies.path_of(ordinal, own));
+        Box::new(TakenOver::new(host.clone(), ordinal, Resources { ingest_folder, ..setup.serving })) as Box<dyn Events>
     };
     let mirror = setup.mirror.as_ref();
     let member = Member {
@@ -63,7 +65,14 @@ pub(crate) fn run_job(
         plan_hash: &setup.plan_hash,
         expects_checkpoint: setup.expects_checkpoint,
         job_uid: start.uid.clone(),
-        failover: group.has_failover().then_some(Failover { mirror, work: &work, output: &output, progress, events_of }),
+        failover: group.has_failover().then_some(Failover {
+            mirror,
+            work: &work,
+            output: &output,
+            progress,
+            events_of,
+            serving_bytes: setup.serving.memory_bytes,
+        }),
     };
     setup.note_slots(host, &plan);
     let (refresh, open) = (|| setup.refresh(host), |plan: &JobPlan| setup.open(host, plan));

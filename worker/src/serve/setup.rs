@@ -139,7 +139,7 @@ pub(super) struct Setup<'a> {
     pub expects_checkpoint: bool,
     /// The local copy of this worker's checkpoints in a bucket.
     pub mirror: Option<WorkingDirectory>,
-    serving: Resources,
+    pub serving: Resources,
 }
 
 impl<'a> Setup<'a> {
@@ -167,8 +167,8 @@ impl<'a> Setup<'a> {
             hashed => plan_check::plan_hash(&planning::plan_in_any_version(file, &given, workers, hashed).map_err(errors)?, file),
         };
         let budget_bytes = pod_memory::budget_bytes(&first, file, machine::memory_available_bytes());
-        let serving_bytes = if ordinal == 0 { pod_memory::serving_bytes(file, budget_bytes).map_err(one)? } else { 0 };
-        let budget_bytes = budget_bytes - serving_bytes;
+        let serving_bytes = pod_memory::serving_bytes(file, budget_bytes).map_err(one)?;
+        let budget_bytes = budget_bytes - if ordinal == 0 { serving_bytes } else { 0 };
         tracing::info!(job = file.name, plan_hash, cores, workers, budget_bytes, "planned");
         drop(span);
 
@@ -270,15 +270,11 @@ impl<'a> Setup<'a> {
         self.keeps_slots.into_iter().for_each(|are_kept| host.set_slots(Slots::of(&plan.graph), are_kept));
     }
 
-    /// Where worker 0 has the logs of webhook tables.
-    pub fn ingest_folder(&self) -> Option<&Path> {
-        self.serving.ingest_folder.as_deref()
-    }
-
     /// Opens the views and webhooks of a run to clients.
     pub fn open(&self, host: &Host, plan: &JobPlan) -> Result<Option<ViewFeed>, Diagnostic> {
         self.note_slots(host, plan);
-        host.server().map(|server| server.start_run(plan, &self.serving)).transpose()
+        let is_first = host.group().is_some_and(|group| group.ordinal == 0);
+        host.server().filter(|_| is_first).map(|server| server.start_run(plan, &self.serving)).transpose()
     }
 }
 

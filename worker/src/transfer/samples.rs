@@ -1,21 +1,17 @@
-//! Brings the console's samples to worker 0.
+//! Brings the console's samples to the worker that serves clients.
 
-use tiderace_console::{SAMPLE_INTERVAL, Sample};
+use tiderace_console::Sample;
 
-use super::{Transfer, routes};
+use super::{Client, Transfer, routes};
 
 impl Transfer {
-    /// Sends what `sample` returns in each interval, for the rest of the process's life.
-    pub fn send_samples(&self, sample: impl Fn() -> Vec<Sample>) {
-        let mut client = match self.peers.client(0) {
-            Ok(client) => client,
-            Err(error) => return tracing::warn!("the console will not show this worker: {}", error.message),
-        };
-        loop {
-            // Samples hold totals, so the next one makes up for one that is lost.
-            let _lost = client.post::<()>(routes::SAMPLES, &sample());
-            std::thread::sleep(SAMPLE_INTERVAL);
+    /// `connection` is kept for the next call.
+    pub fn send_samples(&self, worker: usize, samples: &[Sample], connection: &mut Option<(usize, Client)>) {
+        if connection.as_ref().is_none_or(|(to, _)| *to != worker) {
+            *connection = self.peers.client(worker).ok().map(|client| (worker, client));
         }
+        // Samples hold totals, so the next one makes up for one that is lost.
+        let _lost = connection.as_mut().map(|(_, client)| client.post::<()>(routes::SAMPLES, &samples));
     }
 
     pub(super) fn record_samples(&self, samples: Vec<Sample>) {

@@ -173,7 +173,14 @@ impl Child {
             Box::new(reporter_of(ordinal, None)) as Box<dyn tiderace_runner::Events>
         };
         let (work, output) = (own.path(), &OutputFolders::default());
-        let failover = group.has_failover().then_some(Failover { mirror: None, work, output, progress: &|_| {}, events_of });
+        let failover = group.has_failover().then_some(Failover {
+            mirror: None,
+            work,
+            output,
+            progress: &|_| {},
+            events_of,
+            serving_bytes: 0,
+        });
         let member = Member { group: &group, plan: &new_plan, plan_hash, expects_checkpoint, job_uid: None, failover };
         let mut reporter = reporter_of(job.ordinal, Some(events));
         let (end, run) = Runner::new(options, &self.stop).run_as(&member, plan, &mut reporter)?;

@@ -319,7 +319,7 @@ impl Directory {
         self.path.join(format!("core-{core}"))
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 

@@ -92,3 +92,18 @@ fn a_checkpoint_lists_a_dictionary_only_once_it_has_texts() {
         assert_eq!(String::from_utf8_lossy(&notes).contains(" texts"), is_listed);
     }
 }
+
+/// Versions that can't read a key's rows from its own record refuse that table, too.
+#[test]
+fn a_checkpoint_of_a_join_of_changing_tables_lists_packed_keys() {
+    let job = EditedJob::new(&["t"]);
+    let sql = "CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
+        CREATE MATERIALIZED VIEW pairs AS SELECT a.k, b.v FROM t a LEFT JOIN t b ON a.v = b.k";
+    for cores in [1, 2] {
+        let run = job.start(sql, cores);
+        run.insert("t", &Vec::from_iter((0..20).map(|k| json!({"k": k, "v": k + 1}))));
+        run.stop();
+        let notes = files(&job.folder().join("checkpoints"), &format!("core-{}.json", cores - 1)).concat();
+        assert!(String::from_utf8_lossy(&notes).contains("packed keys"));
+    }
+}

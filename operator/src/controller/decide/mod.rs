@@ -23,6 +23,7 @@ mod replies;
 mod rescale;
 mod resumed;
 mod rollback;
+mod serving;
 mod start;
 mod state_lost;
 mod stop;
@@ -150,7 +151,7 @@ impl Pass<'_> {
             return;
         }
         self.count_pods();
-        self.status.serving.clone_from(&self.observed.serving);
+        self.note_serving();
         self.note_count();
         self.record_progress();
         self.count_failures();

@@ -207,7 +207,12 @@ impl Context {
         let has_orphans = has_orphans || is_orphaned;
         let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
         warnings.append(&mut serving.warnings);
-        relabels.extend(serving.digest.as_ref().and_then(|digest| references::refresh_roles(&job.name, &own, digest)));
+        relabels.extend(
+            serving
+                .digest
+                .as_ref()
+                .and_then(|digest| references::refresh_roles(&names::serving_pod(&job.name, status), &own, digest)),
+        );
         foreign = both(both(foreign, foreign_secret), serving.foreign.take());
         let queried = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
         for (pod, facts) in own.iter().zip(&mut facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {

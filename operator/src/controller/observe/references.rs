@@ -96,8 +96,8 @@ pub(super) fn has_stale_secrets(pod: &Pod, digest: &str, relabels: &mut Vec<Rela
 }
 
 /// The kubelet updates a mounted Secret about once a minute, but at once when the pod changes.
-pub(super) fn refresh_roles(job: &str, pods: &[&Pod], digest: &str) -> Option<Relabel> {
-    let pod = pods.iter().find(|pod| pod.name_any() == names::first_pod(job) && pod.metadata.deletion_timestamp.is_none())?;
+pub(super) fn refresh_roles(name: &str, pods: &[&Pod], digest: &str) -> Option<Relabel> {
+    let pod = pods.iter().find(|pod| pod.name_any() == name && pod.metadata.deletion_timestamp.is_none())?;
     let is_outdated = pod.annotations().get(SERVING_ANNOTATION).is_none_or(|known| known != digest);
     is_outdated.then(|| Relabel::new("v1", "Pod", &pod.metadata, json!({"annotations": {SERVING_ANNOTATION: digest}})))
 }

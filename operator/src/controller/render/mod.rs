@@ -130,7 +130,7 @@ impl TemplateInput<'_> {
         }
         objects.push(self.object("v1", "Service", &names::headless_service(self.job), self.headless()));
         objects.push(self.object("v1", "Service", &names::api_service(self.job), self.api()));
-        objects.extend(wanted.serving.as_ref().map(|_| self.sql_service()));
+        objects.extend(wanted.serving.as_ref().map(|_| self.sql_service(names::first_pod(self.job))));
         if wanted.network_policy.clone().unwrap_or_default().mode == NetworkPolicyMode::Restricted {
             let mut policy = self.network_policy();
             if let Some(serving) = &wanted.serving {
@@ -169,6 +169,9 @@ impl TemplateInput<'_> {
         {
             budget["spec"]["maxUnavailable"] = unavailable;
             *budget = self.finish(budget.take());
+        }
+        if let Some(service) = objects.iter_mut().find(|object| object["metadata"]["name"] == names::sql_service(self.job)) {
+            *service = self.finish(self.sql_service(names::serving_pod(self.job, status)));
         }
         if wanted.has_final_snapshot() {
             objects.push(self.finish(self.object("v1", "ConfigMap", &names::deletion_marker(self.job), json!({}))));

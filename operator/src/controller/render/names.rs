@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use tiderace_crds::v1alpha1::{ServingSpec, Sql, Storage, StreamingJobSpec};
+use tiderace_crds::v1alpha1::{ServingSpec, Sql, Storage, StreamingJobSpec, StreamingJobStatus};
 
 use tiderace_crds::quantity;
 
@@ -102,6 +102,11 @@ pub fn headless_service(job: &str) -> String {
 #[must_use]
 pub fn first_pod(job: &str) -> String {
     format!("{job}-0")
+}
+
+/// The pod that serves the job's clients.
+pub(crate) fn serving_pod(job: &str, status: &StreamingJobStatus) -> String {
+    status.serving.as_ref().and_then(|serving| serving.standby_pod.clone()).unwrap_or_else(|| first_pod(job))
 }
 
 /// The pod of a worker.

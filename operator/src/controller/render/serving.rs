@@ -10,10 +10,10 @@ use super::{TemplateInput, names};
 const PORTS: [(&str, u16); 2] = [("sql", SQL_PORT), ("https", HTTPS_PORT)];
 
 impl TemplateInput<'_> {
-    /// The Service of worker 0. It doesn't wait for readiness: the console is needed most when the job is stuck.
-    pub(super) fn sql_service(&self) -> Value {
+    /// The Service for clients. It doesn't wait for readiness: the console is needed most when the job is stuck.
+    pub(super) fn sql_service(&self, pod: String) -> Value {
         let mut selector = names::selector(self.job);
-        selector.insert("statefulset.kubernetes.io/pod-name".to_owned(), names::first_pod(self.job));
+        selector.insert("statefulset.kubernetes.io/pod-name".to_owned(), pod);
         let ports = PORTS.map(|(name, port)| json!({"name": name, "port": port, "targetPort": port, "protocol": "TCP"}));
         let body = json!({"spec": {"publishNotReadyAddresses": true, "selector": selector, "ports": ports}});
         self.object("v1", "Service", &names::sql_service(self.job), body)

@@ -1,4 +1,4 @@
-//! HTTPS to a job's first worker through `kubectl port-forward`, which is started again when the pod has been replaced.
+//! HTTPS to the pod that serves a job's clients, through `kubectl port-forward`, which is started again when the pod has been replaced.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -80,7 +80,10 @@ impl Forward {
         let mut command = Command::new(program);
         command.args(connection).args(["port-forward", "--namespace", &session.namespace, "--address", "127.0.0.1"]);
         command
-            .args([format!("pod/{}", names::pod(job, 0)), format!(":{HTTPS_PORT}")])
+            .args([
+                format!("pod/{}", names::serving_pod(job, &session.job(job).await?.status.unwrap_or_default())),
+                format!(":{HTTPS_PORT}"),
+            ])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let mut kubectl = KillOnDrop(command.spawn().context("cannot run kubectl: is it in PATH?")?);

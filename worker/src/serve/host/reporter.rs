@@ -1,6 +1,5 @@
 //! Turns the runner's events into the pod's status, log and spans.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,13 +13,13 @@ use tracing::Span;
 use tracing::field::Empty;
 use tracing::span::EnteredSpan;
 
-use super::{Clients, Host, POLL_INTERVAL, lock, now_ms};
+use super::{Host, POLL_INTERVAL, lock, now_ms};
 use crate::job::connectors::{self, Waits, gist};
 use crate::job::counters::without_state;
 use crate::job::{machine, pod_memory};
 use crate::serve::peers;
 use crate::serve::volume::exceptions::Refused;
-use crate::serving::ingest;
+use crate::serving::{Resources, ingest};
 
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
 const FIRST_EPOCH_WAIT: Duration = Duration::from_secs(1);
@@ -29,22 +28,45 @@ const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For a lost worker that this process runs.
 pub(crate) struct TakenOver {
-    pub ordinal: usize,
-    pub clients: Option<Arc<Clients>>,
-    /// Its copy of that worker's webhook logs.
-    pub ingest_folder: Option<PathBuf>,
+    host: Arc<Host>,
+    ordinal: usize,
+    /// With its copy of that worker's webhook logs.
+    serving: Resources,
+    has_finished: bool,
+}
+
+impl TakenOver {
+    pub fn new(host: Arc<Host>, ordinal: usize, serving: Resources) -> Self {
+        Self { host, ordinal, serving, has_finished: false }
+    }
 }
 
 impl Events for TakenOver {
     fn starting(&mut self, plan: &JobPlan) -> Result<Option<ViewFeed>> {
-        if self.ordinal == 0 {
-            ingest::attach_without_port(plan, self.ingest_folder.as_deref())?;
+        if self.ordinal != 0 {
+            return Ok(None);
         }
-        Ok(None)
+        match self.host.clients().and_then(|clients| clients.take_over(&self.host)) {
+            Some(server) => server.start_run(plan, &self.serving).map(Some),
+            None => ingest::attach_without_port(plan, self.serving.ingest_folder.as_deref()).map(|()| None),
+        }
     }
 
     fn started(&mut self, run: &Run) {
-        self.clients.iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
+        self.host.clients().into_iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
+    }
+
+    fn ended(&mut self, run: &Run, end: &mut RunEnd) {
+        self.has_finished = matches!(end, RunEnd::Finished);
+        self.host.clients().into_iter().for_each(|clients| clients.end_run(&self.host, self.ordinal, &run.job, end));
+    }
+}
+
+impl Drop for TakenOver {
+    fn drop(&mut self) {
+        if let Some(clients) = self.host.clients().filter(|_| self.ordinal == 0 && !self.has_finished) {
+            clients.hand_back(&self.host);
+        }
     }
 }
 
@@ -187,7 +209,7 @@ impl Events for Reporter<'_> {
         {
             *end = host.fail_or_wait(error.clone());
         }
-        host.clients().into_iter().for_each(|clients| clients.end_run(host, job, end));
+        host.clients().into_iter().for_each(|clients| clients.end_run(host, self.group.ordinal, job, end));
         host.note_missing_output(&run.plan.graph.sinks());
         host.observe(job, &mut self.run.refused);
         host.write_exceptions(true);

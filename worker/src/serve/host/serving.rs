@@ -16,9 +16,9 @@ impl Host {
         self.clients.get()
     }
 
-    /// Only worker 0 has one.
-    pub fn server(&self) -> Option<&Server> {
-        self.clients()?.server.as_ref()
+    /// Only the process that runs worker 0 has one.
+    pub fn server(&self) -> Option<Arc<Server>> {
+        self.clients()?.server()
     }
 
     /// Shows the console why earlier processes have failed. The stored messages may quote a row, so it gets the code's title.

@@ -126,7 +126,7 @@ metrics! {
     SENT_ROWS = Counter "tiderace_network_sent_rows_total" [] "Rows sent to other workers.";
     RECEIVED_ROWS = Counter "tiderace_network_received_rows_total" [] "Rows received from other workers.";
     REJECTED_CONNECTIONS = Counter "tiderace_network_rejected_connections_total" [] "Connections to the peer port that were refused for their certificate, job, deploy epoch or build, or because there were too many.";
-    SQL_CONNECTIONS = Gauge "tiderace_serving_connections" [] "Open PostgreSQL connections. Only worker 0 of a job with `spec.serving` has the metrics of serving and of views.";
+    SQL_CONNECTIONS = Gauge "tiderace_serving_connections" [] "Open PostgreSQL connections. Only the pod that serves clients has the metrics of serving and of views.";
     RELOAD_FAILING = Gauge "tiderace_serving_reload_failing" [] "1 while the files with the roles or the certificate for clients are unusable, and the previous ones stay in use.";
     VIEW_SERVED = Gauge "tiderace_view_served" ["view"] "1 if a materialized view can be queried; 0 while it loads, or after it has exceeded its memory.";
     VIEW_ROWS = Gauge "tiderace_view_rows" ["view"] "Rows in the served copy of a view.";

@@ -120,6 +120,8 @@ struct Deployed {
     pods: Pods,
     /// Trusts only the newest certificate.
     tls: Arc<ClientConfig>,
+    /// The pod that the Service would select.
+    selected: usize,
 }
 
 impl Deployed {
@@ -131,7 +133,7 @@ impl Deployed {
         pods.spec = json!({"storage": {"size": "1Gi", "copies": copies}, "serving": {"memory": "3Mi"}});
         std::fs::create_dir(pods.root().join("serving")).unwrap();
         write(&pods, "roles.json", &roles().to_string());
-        let mut this = Self { tls: issue_certificate(&pods), pods };
+        let mut this = Self { tls: issue_certificate(&pods), pods, selected: 0 };
         this.deploy(sql, 0);
         this
     }
@@ -147,7 +149,7 @@ impl Deployed {
     }
 
     fn connect(&self, login: (&str, &str)) -> Result<Client, String> {
-        Client::connect(&self.pods.address(0, SQL_PORT), login, "orders", Some(self.tls.clone()))
+        Client::connect(&self.pods.address(self.selected, SQL_PORT), login, "orders", Some(self.tls.clone()))
     }
 
     /// Sends an order once the job accepts it.
@@ -169,7 +171,7 @@ impl Deployed {
     fn https(&self, (role, password): (&str, &str), path: &str, body: &str) -> (u16, String) {
         let client =
             reqwest::Client::builder().no_proxy().timeout(PATIENCE).use_preconfigured_tls(ClientConfig::clone(&self.tls));
-        let client = client.resolve("localhost", self.pods.address(0, HTTPS_PORT).parse().unwrap()).build().unwrap();
+        let client = client.resolve("localhost", self.pods.address(self.selected, HTTPS_PORT).parse().unwrap()).build().unwrap();
         let url = format!("https://localhost:{HTTPS_PORT}{path}");
         let request = if body.is_empty() { client.get(url) } else { client.post(url).body(body.to_owned()) };
         send(request.basic_auth(role, Some(password))).unwrap()
@@ -311,11 +313,24 @@ fn with_copies_acknowledged_rows_outlive_the_volume_of_worker_0() {
     job.send_order();
     // No checkpoint has these orders until the standby has taken over.
     failover::lose_with_volume(&mut job.pods, 0);
-    failover::await_takeover(&job.pods, 0);
-    job.pods.start(0);
+    let standby = failover::await_takeover(&job.pods, 0);
+    job.selected = standby;
     job.await_totals(READER, "ann|2|25.00");
     job.send_order();
     job.await_totals(READER, "ann|3|37.50");
+    until("the standby's console to hear from the third worker", || {
+        let status: Value = serde_json::from_str(&job.https(WRITER, STATUS, "").1).unwrap();
+        holds(status["job"]["workers"][3 - standby]["raft"].is_object(), status)
+    });
+
+    job.pods.start(0);
+    job.selected = 0;
+    job.await_totals(READER, "ann|3|37.50");
+    job.send_order();
+    job.await_totals(READER, "ann|4|50.00");
+    until("the standby to close its ports", || {
+        holds([SQL_PORT, HTTPS_PORT].iter().all(|port| TcpStream::connect(job.pods.address(standby, *port)).is_err()), ())
+    });
 
     job.pods.await_state("Running");
     copies::await_copies(&job.pods, 0);

@@ -1,0 +1,30 @@
+//! Chooses the pod that clients reach: the first, or the one that does its work.
+
+use tiderace_crds::admin::WorkerState;
+
+use super::Pass;
+use crate::controller::render::names;
+
+/// How often workers are asked while clients may have to move. No watch reports a takeover or a return.
+const MOVING_MS: u64 = 2_000;
+
+impl Pass<'_> {
+    pub(super) fn note_serving(&mut self) {
+        self.status.serving.clone_from(&self.observed.serving);
+        let before = self.before.serving.as_ref().and_then(|serving| serving.standby_pod.clone());
+        let first = self.reply(0).map(|reply| reply.state);
+        let standby = match self.hosts.get(&0) {
+            Some(host) => Some(names::pod(&self.job.name, *host)),
+            // Between two runs, no worker says that it hosts another.
+            None => before.clone().filter(|_| first.is_none()),
+        };
+        let Some(serving) = &mut self.status.serving else { return };
+        serving.standby_pod.clone_from(&standby);
+        if standby != before {
+            // The next pass finds the Service outdated.
+            self.requeue(0);
+        } else if standby.is_some() && first == Some(WorkerState::Starting) {
+            self.requeue(MOVING_MS);
+        }
+    }
+}
