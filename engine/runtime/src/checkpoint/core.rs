@@ -209,7 +209,7 @@ impl CoreFolder {
                 if is_base {
                     shard.keep_old_records(warm.is_some());
                     shard.go_on_from(version);
-                    *lock(&last) = Some(tables);
+                    lock(&last)[0] = Some(tables);
                 }
             }
             restored = Some(Restored::new(coordinator, core, note)?);
@@ -347,6 +347,9 @@ impl CoreCheckpoints {
 
     /// Advances the capture once per turn, at the writer's pace. Returns whether more work is ready.
     pub(crate) fn turn(&mut self, shard: &mut Shard) -> bool {
+        if !self.awaits_previous {
+            shard.confirm_cut();
+        }
         if !self.is_capturing() {
             return false;
         }
@@ -497,7 +500,8 @@ impl Writer {
             };
             let columns = columns::of_note(&cut.note).map_err(|e| unusable(&folder, &e))?;
             let tables = writer.commit(cut.note.records, &columns).map_err(failed)?;
-            *lock(&self.last) = Some(tables);
+            let before = lock(&self.last)[0].take();
+            *lock(&self.last) = [Some(tables), before];
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
             // No later capture would replace the file, and the last committed checkpoint may not need it.
             if let Some(file) = self.scrub(&folder).filter(|_| cut.ending.is_some()) {

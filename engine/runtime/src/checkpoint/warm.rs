@@ -21,8 +21,8 @@ const KEEPING_PERCENT: usize = 87;
 /// The most that a checkpoint is expected to take in memory, as a percentage of its blocks.
 const LOADED_PERCENT: usize = 150;
 
-/// The last checkpoint that a core has restored or written.
-pub(super) type LastTables = Arc<Mutex<Option<Checkpoint>>>;
+/// The last two checkpoints that a core has restored or written, the newer first.
+pub(super) type LastTables = Arc<Mutex<[Option<Checkpoint>; 2]>>;
 
 /// The loaded state of one process.
 #[derive(Debug, Default)]
@@ -59,10 +59,14 @@ pub(crate) struct WarmCore {
 }
 
 impl Content {
-    fn into_loaded(self) -> Option<LoadedShard> {
+    /// What is closest to checkpoint `version`.
+    fn into_loaded(self, version: u64) -> Option<LoadedShard> {
         match self {
             Self::Empty | Self::InUse => None,
-            Self::Returned(shard, last) => lock(&last).clone().map(|last| LoadedShard::rolled_back(shard, last)),
+            Self::Returned(shard, last) => {
+                let last = lock(&last).iter().flatten().find(|last| last.version() <= version).cloned();
+                last.map(|last| LoadedShard::rolled_back(shard, last))
+            }
             Self::Loaded(loaded) => Some(loaded),
         }
     }
@@ -89,7 +93,7 @@ impl Slot {
         let (mut checkpoints, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
         let fits = tables.block_bytes() as usize / 100 * LOADED_PERCENT < room_bytes;
         let empty = || fits.then(|| LoadedShard::new(ShardOptions { budget_bytes: room_bytes }));
-        let loaded = std::mem::take(&mut *content).into_loaded().or_else(empty);
+        let loaded = std::mem::take(&mut *content).into_loaded(tables.version()).or_else(empty);
         let updated = loaded.map(|loaded| loaded.update(&mut checkpoints, &tables)).transpose();
         self.used_bytes.store(updated.iter().flatten().map(|(loaded, _)| loaded.used_bytes()).sum(), Ordering::Relaxed);
         let Some((loaded, read_bytes)) = updated.map_err(|error| tables_failed(&folder, &error))? else { return Ok(0) };
@@ -157,7 +161,7 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 impl WarmCore {
     /// Makes `shard` hold `tables` with the help of what was found. Returns false if they must be read whole.
     pub(super) fn restore(&mut self, checkpoints: &mut Checkpoints<impl Device>, tables: &Checkpoint, shard: &mut Shard) -> bool {
-        let Some(loaded) = std::mem::take(&mut self.found).into_loaded() else { return false };
+        let Some(loaded) = std::mem::take(&mut self.found).into_loaded(tables.version()) else { return false };
         match loaded.update(checkpoints, tables) {
             Ok((loaded, read_bytes)) => {
                 let read_bytes = read_bytes + self.slot.read_bytes.swap(0, Ordering::Relaxed);

@@ -34,8 +34,9 @@ impl LoadedShard {
         Self { shard: Shard::new(options), held: None, dropped: Dropped::default() }
     }
 
-    /// Undoes the changes of `shard` since `checkpoint`, which it has last written or was restored from. Tables that have not
-    /// [kept their old records](Shard::keep_old_records) are read again by [`update`](Self::update); after a later cut, all are.
+    /// Undoes the changes of `shard` since `checkpoint`, which it has written or was restored from. Tables that have not
+    /// [kept their old records](Shard::keep_old_records) are read again by [`update`](Self::update); after a later cut that is
+    /// [confirmed](Shard::confirm_cut), all are.
     #[must_use]
     pub fn rolled_back(mut shard: Shard, checkpoint: Checkpoint) -> Self {
         match shard.roll_back(checkpoint.version(), checkpoint.records()) {

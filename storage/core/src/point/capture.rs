@@ -17,6 +17,7 @@
 
 use super::log::{LIVE, Lengths, Log, RECORD_BYTES_MIN};
 use super::pieces::{Queue, Stack};
+use super::rollback::Undo;
 use crate::bugs::{self, Bug};
 
 /// The bits of the two intervals.
@@ -126,6 +127,8 @@ pub(super) struct Track {
     is_overflowed: bool,
     /// The records of the last cut that were changed or removed since, as they were. `None` unless all of them are kept.
     old: Option<Queue>,
+    /// Undoes the interval before the last cut, once its capture has ended.
+    pub(super) earlier: Option<Undo>,
     capture: Option<Box<Capture>>,
 }
 
@@ -152,6 +155,7 @@ impl Track {
             is_cleared: false,
             is_overflowed: false,
             old: None,
+            earlier: None,
             capture,
         }
     }
@@ -159,10 +163,11 @@ impl Track {
     /// Starts to keep old records, at a cut, or gives them up.
     pub(super) fn keep_old_records(&mut self, keeps: bool) {
         self.old = keeps.then(Queue::default);
+        self.earlier.take_if(|_| !keeps);
     }
 
     /// The old records, if these and the list of changes are complete.
-    pub(super) fn take_old_records(&mut self) -> Option<Queue> {
+    fn take_old_records(&mut self) -> Option<Queue> {
         let is_unchanged = self.changed.is_empty() && self.removed.0.len_bytes() == 0;
         self.old.take().or_else(|| is_unchanged.then(Queue::default)).filter(|_| !self.is_cleared && !self.is_overflowed)
     }
@@ -275,10 +280,11 @@ impl Log {
             saved: Queue::default(),
             cleared: None,
         };
-        let mut stale = Stale::default();
+        let (mut stale, mut earlier) = (Stale::default(), None);
         if let Some(mut before) = before {
             stale = std::mem::take(&mut before.stale);
             if !capture.is_whole {
+                earlier = before.take_old_records().map(Undo::new);
                 (capture.changed, capture.removed, capture.is_cleared) = (before.changed, before.removed, before.is_cleared);
             } else if !before.is_overflowed {
                 stale = Stale { changed: before.changed, removed: before.removed };
@@ -286,7 +292,7 @@ impl Log {
         }
         let is_whole = capture.is_whole;
         self.touch = if self.touch == CHANGED_EVEN { CHANGED_ODD } else { CHANGED_EVEN };
-        self.track = Some(Box::new(Track::new(Some(Box::new(capture)), stale)));
+        self.track = Some(Box::new(Track { earlier, ..Track::new(Some(Box::new(capture)), stale) }));
         is_whole
     }
 
@@ -310,7 +316,7 @@ impl Log {
                 let cleared = c.cleared.as_ref().map_or(0, |l| l.allocated_bytes());
                 size_of::<Capture>() + lists(&c.changed, &c.removed) + c.saved.allocated_bytes() + cleared
             });
-            let old = t.old.as_ref().map_or(0, Queue::allocated_bytes);
+            let old = t.old.as_ref().map_or(0, Queue::allocated_bytes) + t.earlier.as_ref().map_or(0, Undo::allocated_bytes);
             size_of::<Track>() + old + lists(&t.changed, &t.removed) + lists(&t.stale.changed, &t.stale.removed) + capture
         };
         self.track.as_deref().map_or(0, of)
@@ -417,9 +423,13 @@ impl Log {
     pub(super) fn capture_slice(&mut self, bytes: &mut usize, mut f: impl FnMut(Captured<'_>)) -> bool {
         let Some(mut track) = self.track.take() else { return false };
         track.stale.free_piece();
-        let more = match &mut track.capture {
-            Some(capture) => self.slice(capture, bytes, &mut f),
-            None => false,
+        let more = match (&mut track.capture, &mut track.earlier) {
+            (Some(capture), None) => self.slice(capture, bytes, &mut f),
+            (Some(capture), Some(undo)) => self.slice(capture, bytes, &mut |captured| {
+                undo.note(captured);
+                f(captured);
+            }),
+            (None, _) => false,
         };
         if !more {
             track.capture = None;

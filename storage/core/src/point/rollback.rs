@@ -1,10 +1,36 @@
-//! Takes a table in memory back to its last cut, or removes a part of it, so that a checkpoint need not be loaded whole.
+//! Takes a table in memory back to one of its last two cuts, or removes a part of it, so that a checkpoint need not be loaded whole.
 
 use super::capture::Removals;
+use super::pieces::Queue;
 use super::{Captured, PageRecord, PointTable, read_page, read_removals};
 
 /// Records that are taken from a table at once.
 const SCAN_RECORDS: usize = 1024;
+
+/// What undoes the changes between two cuts.
+#[derive(Debug)]
+pub(super) struct Undo {
+    /// The records that were changed or removed, as they were.
+    old: Queue,
+    /// The keys of the changed and the new records, as the capture finds them.
+    changed: Removals,
+}
+
+impl Undo {
+    pub(super) fn new(old: Queue) -> Self {
+        Self { old, changed: Removals::default() }
+    }
+
+    pub(super) fn note(&mut self, captured: Captured<'_>) {
+        if let Captured::Records(records) = captured {
+            for_each_record(records, |hash, key, _| self.changed.push(hash, key));
+        }
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.old.allocated_bytes() + self.changed.0.allocated_bytes()
+    }
+}
 
 impl PointTable {
     /// Starts to keep what [`roll_back`](Self::roll_back) needs, which is only right at a cut, or gives it up.
@@ -13,24 +39,34 @@ impl PointTable {
         self.settle();
     }
 
-    /// Undoes all changes since the last cut, whose capture must have ended, and tracks no more. Returns false if it can't.
-    pub(crate) fn roll_back(&mut self) -> bool {
-        let Some(mut old) = self.log.track.as_mut().and_then(|track| track.take_old_records()) else { return false };
-        // A capture finds the changed records, and clears their bits.
-        self.log.begin_capture_of_records(false);
-        let mut changed = Removals::default();
-        let mut note = |captured: Captured<'_>| {
-            if let Captured::Records(records) = captured {
-                for_each_record(records, |hash, key, _| changed.push(hash, key));
-            }
-        };
-        while self.log.capture_slice(&mut { usize::MAX }, &mut note) {}
+    /// Frees what undoes the changes before the last cut.
+    pub(crate) fn confirm_cut(&mut self) {
+        self.take_undo();
+        self.settle();
+    }
+
+    fn take_undo(&mut self) -> Option<Undo> {
+        self.log.track.as_mut()?.earlier.take()
+    }
+
+    /// Undoes the changes since the last cut, whose capture must have ended, or since the one before, and tracks no more.
+    /// Returns false if it can't; the table must then be dropped.
+    pub(crate) fn roll_back(&mut self, undoes_cut: bool) -> bool {
+        let earlier = self.take_undo().filter(|_| undoes_cut);
+        // One more capture finds the changed records, and clears their bits.
+        if undoes_cut && earlier.is_none() || self.log.begin_capture_of_records(false) {
+            return false;
+        }
+        while self.log.capture_slice(&mut { usize::MAX }, |_| {}) {}
+        let Some(last) = self.take_undo() else { return false };
         (self.log.track, self.log.touch, self.expiry) = (None, 0, None);
         self.open_scans.set(0);
-        self.remove_listed(changed);
-        while old.len_bytes() > 0 {
-            for_each_record(old.front(), |hash, key, value| self.restore(hash, key, Some(value)));
-            old.free_piece();
+        for Undo { mut old, changed } in [last].into_iter().chain(earlier) {
+            self.remove_listed(changed);
+            while old.len_bytes() > 0 {
+                for_each_record(old.front(), |hash, key, value| self.restore(hash, key, Some(value)));
+                old.free_piece();
+            }
         }
         self.settle();
         true

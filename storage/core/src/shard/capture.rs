@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, Weak};
 
+use super::rollback::Cut;
 use super::{Shard, TableId};
 use crate::checkpoint::{CheckpointError, SectionKind, SectionWriter};
 use crate::ordered::{CaptureStep, OrderedCapture, OrderedTable};
@@ -208,6 +209,8 @@ pub(super) struct RecordCaptures {
     pub(super) version: Option<u64>,
     /// The number of entries that ordered tables had then.
     pub(super) ordered_records: u64,
+    /// The cut before it, while the shard can be rolled back that far.
+    pub(super) earlier: Option<Cut>,
     /// See [`Shard::keep_old_records`].
     pub(super) keeps_old_records: bool,
     /// The last capture was abandoned.
@@ -264,6 +267,7 @@ impl Shard {
         let is_whole = !follows || !overrun.is_empty() && sum(&overrun) >= sum(&others) + ordered_bytes;
         let mut point: Vec<_> = self.point.keys().copied().collect();
         point.sort_unstable();
+        self.captures.earlier = self.last_cut().filter(|_| !is_whole && self.captures.keeps_old_records);
         let mut gone = std::mem::take(&mut self.captures.gone);
         for (id, table) in &mut self.point {
             if table.begin_capture(is_whole) && !is_whole {

@@ -1,8 +1,8 @@
-//! Takes a shard in memory back to its last cut.
+//! Takes a shard in memory back to one of its last two cuts.
 
 use hashbrown::HashSet;
 
-use super::{Shard, ShardOptions, TableId};
+use super::{BLOCK_BYTES, Shard, ShardOptions, TableId};
 use crate::point::PointTable;
 
 /// What a rollback could not undo, and has dropped instead.
@@ -13,9 +13,18 @@ pub(crate) struct Dropped {
     pub has_ordered: bool,
 }
 
+/// A cut to which a shard may return.
+#[derive(Debug)]
+pub(super) struct Cut {
+    version: u64,
+    ordered_records: u64,
+    /// The point tables that were dropped between it and the next.
+    gone: Vec<TableId>,
+}
+
 impl Shard {
     /// Whether point tables keep the records that they change, from the next cut on, for a
-    /// [rollback](crate::LoadedShard::rolled_back). That takes up to a quarter of their size, which `false` frees at once.
+    /// [rollback](crate::LoadedShard::rolled_back). That takes up to a quarter of their size for each cut, which `false` frees at once.
     #[inline]
     pub fn keep_old_records(&mut self, keeps: bool) {
         if std::mem::replace(&mut self.captures.keeps_old_records, keeps) && !keeps {
@@ -23,20 +32,36 @@ impl Shard {
         }
     }
 
-    /// Makes the shard as if it had just been restored from checkpoint `version`, which has `records`. `None` unless that is
-    /// its last cut.
-    pub(crate) fn roll_back(&mut self, version: u64, records: u64) -> Option<Dropped> {
-        if self.has_device() || self.is_capturing() || self.captures.version != Some(version) {
-            return None;
+    /// Declares that the last cut counts, and frees what a rollback to the one before would need.
+    #[inline]
+    pub fn confirm_cut(&mut self) {
+        if self.captures.earlier.take().is_some() {
+            self.point.values_mut().for_each(PointTable::confirm_cut);
         }
+    }
+
+    pub(super) fn last_cut(&self) -> Option<Cut> {
+        Some(Cut {
+            version: self.captures.version?,
+            ordered_records: self.captures.ordered_records,
+            gone: self.captures.gone.clone(),
+        })
+    }
+
+    /// Makes the shard as if it had just been restored from checkpoint `version`, which has `records`; `None` if it can't.
+    pub(crate) fn roll_back(&mut self, version: u64, records: u64) -> Option<Dropped> {
+        let mut cuts = self.last_cut().into_iter().chain(self.captures.earlier.take());
+        let cut = cuts.find(|cut| cut.version == version && !self.has_device())?;
+        while self.abandon_capture(BLOCK_BYTES) {}
         let captures = std::mem::take(&mut self.captures);
+        let undoes_cut = captures.version != Some(version);
         self.retired.clear();
         self.scans.clear();
-        let mut point = HashSet::from_iter(captures.gone);
-        point.extend(self.point.extract_if(|_, table| !table.roll_back()).map(|(id, _)| id));
-        self.ordered.retain(|_, table| table.forget_captures());
+        let mut point = HashSet::from_iter(captures.gone.into_iter().chain(cut.gone));
+        point.extend(self.point.extract_if(|_, table| !table.roll_back(undoes_cut)).map(|(id, _)| id));
+        self.ordered.retain(|_, table| !undoes_cut && table.forget_captures());
         // The counts tell whether the dropped tables had any records at the cut.
-        let missing = captures.ordered_records - self.ordered_records();
+        let missing = cut.ordered_records - self.ordered_records();
         if self.records() + missing == records {
             point.clear();
         }

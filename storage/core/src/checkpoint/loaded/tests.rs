@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{SimDevice, TableLayout};
+use crate::{CaptureKind, CapturedBlock, SimDevice, TableLayout};
 
 const OPTIONS: ShardOptions = ShardOptions { budget_bytes: usize::MAX };
 const TINY: TableLayout =
@@ -31,6 +31,9 @@ enum Step {
     Checkpoint(Vec<Change>),
     /// Whether the last checkpoint is given up, too.
     RollBack(bool),
+    /// A rollback in the middle of a capture.
+    Interrupt(Vec<Change>),
+    Confirm,
     KeepOldRecords(bool),
     Follow,
 }
@@ -105,14 +108,19 @@ impl Owner {
         }
     }
 
-    fn checkpoint(&mut self, meanwhile: &[Change]) {
-        let (base, model) = (self.written.last().map(|(last, _)| last.version()), self.model.clone());
+    fn cut(&mut self, meanwhile: &[Change]) -> (u64, CaptureKind, Vec<CapturedBlock>) {
+        let base = self.written.last().map(|(last, _)| last.version());
         let (version, mut blocks) = (base.unwrap_or(0) + 1, Vec::new());
         let kind = self.shard.begin_capture(version, base).unwrap();
         for change in meanwhile {
             self.shard.capture_slice(200, &mut blocks);
             self.change(change);
         }
+        (version, kind, blocks)
+    }
+
+    fn checkpoint(&mut self, meanwhile: &[Change]) {
+        let (model, (version, kind, mut blocks)) = (self.model.clone(), self.cut(meanwhile));
         while self.shard.capture_slice(1 << 20, &mut blocks) {}
         let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
@@ -133,8 +141,8 @@ impl Owner {
     /// Returns the bytes that it has read.
     fn roll_back(&mut self, drops_last: bool) -> u64 {
         let shard = std::mem::replace(&mut self.shard, Shard::new(OPTIONS));
-        let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
         self.written.truncate(if drops_last { 1 } else { 2 });
+        let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
         let ((loaded, bytes), (last, model)) = (self.update(loaded), self.written.last().unwrap());
         (self.shard, self.model) = (loaded.into_shard(OPTIONS), model.clone());
         self.shard.keep_old_records(true);
@@ -161,7 +169,9 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => any_change().prop_map(Step::Change),
         5 => prop::collection::vec(any_change(), 0..4).prop_map(Step::Checkpoint),
-        3 => prop::bool::weighted(0.2).prop_map(Step::RollBack),
+        3 => prop::bool::weighted(0.4).prop_map(Step::RollBack),
+        2 => prop::collection::vec(any_change(), 0..4).prop_map(Step::Interrupt),
+        1 => Just(Step::Confirm),
         1 => any::<bool>().prop_map(Step::KeepOldRecords),
         3 => Just(Step::Follow),
     ]
@@ -176,6 +186,11 @@ proptest! {
                 Step::Change(change) => owner.change(&change),
                 Step::Checkpoint(meanwhile) => owner.checkpoint(&meanwhile),
                 Step::RollBack(drops_last) => _ = owner.roll_back(drops_last),
+                Step::Interrupt(meanwhile) => {
+                    owner.cut(&meanwhile);
+                    owner.roll_back(false);
+                }
+                Step::Confirm => owner.shard.confirm_cut(),
                 Step::KeepOldRecords(keeps) => owner.shard.keep_old_records(keeps),
                 Step::Follow => follower = owner.update(follower).0,
             }
@@ -196,6 +211,9 @@ fn only_changes_are_read_unless_most_of_a_table_has_changed() {
     assert!(owner.update(follower).1 < whole_bytes / 100);
     few.iter().for_each(|change| owner.change(change));
     assert_eq!(owner.roll_back(false), 0);
+    few.iter().for_each(|change| owner.change(change));
+    owner.checkpoint(&few);
+    assert!(owner.roll_back(true) < whole_bytes / 4, "only the ordered table is read");
 
     let before_bytes = owner.shard.used_bytes();
     owner.change(&Change::Put(0, (1000..21_000).collect(), 8));
