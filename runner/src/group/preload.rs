@@ -14,7 +14,7 @@ const REST_FACTOR: u32 = 19;
 
 /// Returns when the sender of `end` is dropped.
 pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>) {
-    let (group, mut loaded, mut rests_until) = (member.group, None, Instant::now());
+    let (group, mut loaded, mut rests_until, mut has_run) = (member.group, None, Instant::now(), false);
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // A claim changes the record after the lease, so in this order a worker that is being taken over is in one of the two.
         let mut followed = Vec::from_iter((0..group.workers).filter(|worker| group.has_copy_of(*worker)));
@@ -22,9 +22,11 @@ pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>)
         followed.retain(|worker| !running.contains(worker));
         group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
         let (state, began) = (group.state(), Instant::now());
+        // Until then, it is unknown how much memory this worker's own state needs.
+        has_run |= state.started_us.is_some() && !running.is_empty();
         let wanted = Some((state.complete, state.run, followed.clone()));
         // While no rows flow, a takeover may be near.
-        if wanted != loaded && (began >= rests_until || state.started_us.is_none() || state.stop.is_some()) {
+        if has_run && wanted != loaded && (began >= rests_until || state.started_us.is_none() || state.stop.is_some()) {
             followed.into_iter().for_each(|worker| load(member, options, worker));
             (loaded, rests_until) = (wanted, Instant::now() + began.elapsed() * REST_FACTOR);
         }

@@ -75,6 +75,6 @@ fn other_values(consistency: Consistency, rows: &mut RowAccounts) -> Result<()> 
     let message = format!("operator `{}`: a retraction has other values than the row of its primary key", rows.node);
     Err(Diagnostic::new(Code::NegativeWeight, message).hint(
         "check the input for changes that are missing, repeat or arrive out of order. \
-         If an update's new row may come before its old one, remove the table's PRIMARY KEY",
+         If the input is complete, but a key may have two rows for a moment, SET 'consistency' = 'lenient'",
     ))
 }

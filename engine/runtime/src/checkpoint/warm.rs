@@ -91,7 +91,7 @@ impl Slot {
         }
         let folder = volume.join(format!("core-{core}"));
         let (mut checkpoints, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
-        let fits = tables.block_bytes() as usize / 100 * LOADED_PERCENT < room_bytes;
+        let fits = expected_bytes(&tables) < room_bytes;
         let empty = || fits.then(|| LoadedShard::new(ShardOptions { budget_bytes: room_bytes }));
         let loaded = std::mem::take(&mut *content).into_loaded(tables.version()).or_else(empty);
         let updated = loaded.map(|loaded| loaded.update(&mut checkpoints, &tables)).transpose();
@@ -152,6 +152,10 @@ impl WarmState {
     }
 }
 
+fn expected_bytes(tables: &Checkpoint) -> usize {
+    tables.block_bytes() as usize / 100 * LOADED_PERCENT
+}
+
 /// A worker's cores, each with the version of its tables.
 fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
     let cores = newest_on_volume(volume)?.and_then(|newest| newest.parts.into_iter().nth(worker)).unwrap_or_default().cores;
@@ -161,7 +165,11 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 impl WarmCore {
     /// Makes `shard` hold `tables` with the help of what was found. Returns false if they must be read whole.
     pub(super) fn restore(&mut self, checkpoints: &mut Checkpoints<impl Device>, tables: &Checkpoint, shard: &mut Shard) -> bool {
-        let Some(loaded) = std::mem::take(&mut self.found).into_loaded(tables.version()) else { return false };
+        let Some(loaded) = std::mem::take(&mut self.found).into_loaded(tables.version()) else {
+            // The state of other workers makes room for it.
+            self.set_used_bytes(expected_bytes(tables));
+            return false;
+        };
         match loaded.update(checkpoints, tables) {
             Ok((loaded, read_bytes)) => {
                 let read_bytes = read_bytes + self.slot.read_bytes.swap(0, Ordering::Relaxed);
@@ -199,5 +207,31 @@ impl Drop for WarmCore {
             self.set_used_bytes(0);
         }
         *lock(&self.slot.content) = std::mem::take(&mut self.found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tiderace_storage::{Image, TableId, open_device};
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_others_takes_only_memory_that_running_cores_leave() {
+        let (volume, mut shard) = (tempfile::tempdir().unwrap(), Shard::new(ShardOptions { budget_bytes: usize::MAX }));
+        (0..1000_u64).for_each(|key| _ = shard.point(TableId(1), 8).put(key, &key.to_le_bytes(), &[0; 8]));
+        let (device, _) = open_device(&volume.path().join("core-1"), false).unwrap();
+        Checkpoints::open(device, 2).unwrap().commit(1, &Image::of(&shard, 4), b"").unwrap();
+        let (warm, budget_bytes) = (WarmState::default(), 1_000_000);
+        let load = |room_bytes| warm.slot(1, CoreId(1)).update(volume.path(), (CoreId(1), 1), room_bytes).unwrap();
+        assert_eq!(load(30_000), 0);
+        let own = warm.take(0, CoreId(0));
+        for (own_bytes, followed, is_kept) in [(500_000, &[1][..], true), (860_000, &[1], false), (0, &[], false)] {
+            load(budget_bytes);
+            own.set_used_bytes(own_bytes);
+            warm.trim(&[0], followed, budget_bytes);
+            assert_eq!(warm.used_bytes(|worker| worker == 1) > 0, is_kept, "{own_bytes}");
+        }
     }
 }

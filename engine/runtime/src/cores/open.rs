@@ -89,6 +89,7 @@ impl LoadedCore {
             });
             (this.owners, this.down_since_us) = (this.owners.by_prefix(routes_by_prefix), down_since_us);
         }
+        this.state.warm.iter().for_each(|warm| warm.set_used_bytes(this.state.shard.used_bytes()));
         this.checkpoints = folder.map(|folder| folder.start(&plan.control)).transpose()?;
         Ok(this)
     }

@@ -15,8 +15,7 @@ impl Pass<'_> {
         let first = self.reply(0).map(|reply| reply.state);
         let standby = match self.hosts.get(&0) {
             Some(host) => Some(names::pod(&self.job.name, *host)),
-            // Between two runs, no worker says that it hosts another.
-            None => before.clone().filter(|_| first.is_none()),
+            None => before.clone().filter(|pod| first.is_none() || self.still_serves(pod)),
         };
         let Some(serving) = &mut self.status.serving else { return };
         serving.standby_pod.clone_from(&standby);
@@ -26,5 +25,14 @@ impl Pass<'_> {
         } else if standby.is_some() && first == Some(WorkerState::Starting) {
             self.requeue(MOVING_MS);
         }
+    }
+
+    /// Whether a standby has the work of worker 0 between two runs, or the final rows of the job.
+    fn still_serves(&self, pod: &str) -> bool {
+        let ordinal = names::ordinal(&self.job.name, pod);
+        ordinal.and_then(|ordinal| self.reply(ordinal)).is_some_and(|reply| {
+            let mut peers = reply.cluster.iter().flat_map(|view| &view.workers);
+            reply.state == WorkerState::Finished || peers.any(|peer| peer.ordinal == 0 && peer.hosted_by == ordinal)
+        })
     }
 }
