@@ -173,10 +173,10 @@ bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DU
 	[ -x "$(DUCKDB)" ] || python3 -m pip install --quiet --target "$(CACHE)/duckdb" duckdb-cli==2.0.1
 	worker/benches/beside-duckdb "$(TIDERACE)" "$(DUCKDB)"
 
-bench-cluster: setup ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
+bench-cluster: services ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/cluster "$(TIDERACE)" $(CLUSTER)
-	$(if $(CLUSTER),,for kind in copies s3; do worker/benches/failover "$(TIDERACE)" $$kind; done)
+	$(if $(CLUSTER),,for case in 4:copies 40:copies 4:s3; do KEYS=$${case%:*}000000 worker/benches/failover "$(TIDERACE)" $${case#*:}; done)
 
 bench-state: setup ## Measure the cost of checkpoints, state larger than memory, restores and rescales (STATE="spill restore" selects)
 	cargo build --release --locked --bin tiderace
