@@ -52,6 +52,8 @@ fn a_job_outlives_lost_volumes_and_changes_without_them() {
     pods.start_all();
     job.make_progress();
     await_copies(&pods, 0);
+    // Failover needs the first checkpoint, whose output is visible a moment before it is complete.
+    pods.await_status(1, |status| status["checkpointsCompleted"].as_u64() > Some(0));
 
     lose_with_volume(&mut pods, 0);
     assert_eq!(await_takeover(&pods, 0), 1, "its standby takes over");
