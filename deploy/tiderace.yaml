@@ -1667,7 +1667,8 @@ spec:
                     minimum: 0
                     type: integer
                   standbyPod:
-                    description: The pod that the Service selects while it does the work of worker 0.
+                    description: The pod that the Service selects while it does the
+                      work of worker 0.
                     nullable: true
                     type: string
                 required:
