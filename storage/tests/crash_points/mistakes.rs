@@ -6,8 +6,8 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Timeout for tests with an injected bug; a hang counts as detection.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// Timeout for all named tests together, without a bug.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Each bug (see `core/src/bugs.rs` and `src/kv/bugs.rs`), and the tests that must each detect it.
 const NOTICED_BY: &[(&str, &[&str])] = &[
@@ -45,7 +45,7 @@ const NOTICED_BY: &[(&str, &[&str])] = &[
 ];
 
 /// Returns whether the tests failed, and the names of the failed ones.
-fn run(bug: &str, filters: &[&str]) -> (bool, Vec<String>) {
+fn run(bug: &str, filters: &[&str], timeout: Duration) -> (bool, Vec<String>) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     // A workload or two each: a bug that shows at one crash in thousands is left to `make soak`.
     command.env("TIDERACE_BUG", bug).env("TIDERACE_CRASH_ROUNDS", "2").env("RUST_BACKTRACE", "0");
@@ -57,7 +57,7 @@ fn run(bug: &str, filters: &[&str]) -> (bool, Vec<String>) {
     let failed = loop {
         match child.try_wait().unwrap() {
             Some(status) => break !status.success(),
-            None if start.elapsed() > DEADLINE => {
+            None if start.elapsed() > timeout => {
                 child.kill().unwrap();
                 child.wait().unwrap();
                 break true;
@@ -86,18 +86,21 @@ fn each_mistake_is_named_here() {
 fn each_mistake_is_noticed_by_the_tests_that_are_for_it() {
     let all = std::env::var("TIDERACE_MISTAKES").is_ok_and(|v| v == "all");
     let filters: Vec<&str> = NOTICED_BY.iter().flat_map(|(_, tests)| tests.iter().copied()).collect();
-    let (failed, names) = run("", &filters);
+    let start = Instant::now();
+    let (failed, names) = run("", &filters, BASELINE_TIMEOUT);
     // A test that fails because few rounds give too few checks is only reported by name.
     assert!(!failed, "without a mistake these fail: {names:?}");
+    // A hang counts as detection, so the timeout must be one that a slow machine doesn't reach without a bug.
+    let timeout = start.elapsed() * 2;
     let mut unnoticed = Vec::new();
     for (bug, tests) in NOTICED_BY {
         let mut by = Vec::new();
         for test in *tests {
-            let (failed, names) = run(bug, &[test]);
+            let (failed, names) = run(bug, &[test], timeout);
             if failed { by.extend(names) } else { unnoticed.push(format!("{bug} by {test}")) }
         }
         if all {
-            by = run(bug, &[]).1;
+            by = run(bug, &[], BASELINE_TIMEOUT).1;
         }
         println!("{bug}: noticed by {} tests: {by:?}", by.len());
     }
