@@ -1247,6 +1247,10 @@ spec:
                       applied.
                     nullable: true
                     type: string
+                  inPlace:
+                    description: Whether the workers go on in their pods, as only
+                      their number changes.
+                    type: boolean
                   lastError:
                     description: The most recent error.
                     nullable: true

@@ -247,6 +247,9 @@ pub struct Operation {
     /// What the workers will start from, if the operation changes the job. It moves to `status.state` when they start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
+    /// Whether the workers go on in their pods, as only their number changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_place: bool,
 }
 
 impl Operation {
@@ -270,6 +273,7 @@ impl Operation {
             reason: None,
             last_error: None,
             order: None,
+            in_place: false,
         }
     }
 }

@@ -112,6 +112,7 @@ pub const ALL: &[Scenario] = &[
     alone!(autoscaler::autoscaler_rescales_with_state),
     Scenario { limit: secs(900), ..alone!(autoscale::job_grows_and_shrinks_with_its_load) },
     alone!(failover::lost_worker_fails_over),
+    Scenario { limit: secs(900), ..alone!(failover::rescales_keep_the_pods) },
     Scenario { limit: secs(900), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
     alone!(serving::clients_follow_a_failover),
     alone!(failover::isolated_worker_fails_over),

@@ -1210,6 +1210,9 @@ spec:
                     description: The image of that revision, with the operator's default applied.
                     nullable: true
                     type: string
+                  inPlace:
+                    description: Whether the workers go on in their pods, as only their number changes.
+                    type: boolean
                   lastError:
                     description: The most recent error.
                     nullable: true

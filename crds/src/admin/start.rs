@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 /// Environment variable with a [`StartOrder`] as JSON. Without it, a worker resumes only from a checkpoint of the same job.
 pub const START_VARIABLE: &str = "TIDERACE_START";
 
+/// Environment variable with the last [`RescaleRequest`] for the pod as JSON, so that a restarted container follows it too. Empty
+/// before the first, and absent from pods that can't follow one.
+pub const RESCALE_VARIABLE: &str = "TIDERACE_RESCALE";
+
 /// Optional directory in a worker's pod and in a check's pod, with `job.yaml` and `job.sql` of the revision that wrote the state.
 pub const PREVIOUS_DIRECTORY: &str = "/etc/tiderace/previous";
 
@@ -54,6 +58,27 @@ impl StartOrder {
     #[must_use]
     pub fn new(id: impl Into<String>, state: StatePolicy) -> Self {
         Self { id: id.into(), state, ..Self::default() }
+    }
+}
+
+/// `POST /v1/rescale`: has a stopped worker's process go on in a later deploy epoch, with another number of workers.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RescaleRequest {
+    /// The deploy epoch to begin. A worker that is in it already does nothing.
+    pub epoch: u64,
+    /// The number of workers in that epoch.
+    pub workers: u32,
+    /// What they start from.
+    pub order: StartOrder,
+}
+
+impl RescaleRequest {
+    /// A request to begin `epoch`.
+    #[must_use]
+    pub fn new(epoch: u64, workers: u32, order: StartOrder) -> Self {
+        Self { epoch, workers, order }
     }
 }
 

@@ -6,8 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use super::start::{
-    CHECKPOINT_FORMAT, OperatorChange, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, PreviousJob, RestoreMode,
-    RestoreOrder, START_VARIABLE, StartOrder, StartSource, StartedFrom, StateDiff, StateOutcome, StatePolicy,
+    CHECKPOINT_FORMAT, OperatorChange, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, PreviousJob, RESCALE_VARIABLE,
+    RescaleRequest, RestoreMode, RestoreOrder, START_VARIABLE, StartOrder, StartSource, StartedFrom, StateDiff, StateOutcome,
+    StatePolicy,
 };
 use super::{ClusterStatus, Notice, Problem, SilentSource, StopMode, WorkerState};
 
@@ -100,6 +101,9 @@ pub struct StatusReply {
     /// Whether checkpoints are in an object store, where every worker can read them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_shared_checkpoints: bool,
+    /// Whether the worker accepts a [`RescaleRequest`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_rescale: bool,
 }
 
 impl StatusReply {
@@ -138,6 +142,7 @@ impl StatusReply {
             standing_still: None,
             behind_records: None,
             has_shared_checkpoints: false,
+            can_rescale: false,
         }
     }
 }

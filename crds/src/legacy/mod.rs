@@ -145,7 +145,7 @@ crate::mirror! {
         image: Option<String>, renderer_version: Option<u32>, from_epoch: u64, to_epoch: u64, started_at: Time, step_at: Time,
         attempts: u32, token: u64, reason: Option<String>, last_error: Option<String>,
     }
-    with { order: None, }
+    with { order: None, in_place: false, }
 }
 
 crate::mirror! {

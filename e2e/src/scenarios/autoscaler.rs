@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::state::{settled, stateful};
 use super::workers::RECOVERY;
 use crate::job::{API_VERSION, Job, condition};
 use crate::namespace::Namespace;
-use crate::wait::until;
+use crate::wait::{secs, until};
 
 const NAME: &str = "scaled";
 const SQL: &str = "CREATE TABLE numbers (n BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '10',
@@ -36,16 +37,18 @@ async fn scale(ns: &Namespace) -> Result<Value> {
     Ok(serde_json::to_value(ns.api(API_VERSION, "StreamingJob").get_scale(NAME).await?)?)
 }
 
-/// Waits until the workers print the sum of the numbers from 1 to their count, and returns that count. They must have begun
-/// above `before`.
-async fn counted(ns: &Namespace, before: u64) -> Result<u64> {
+/// Waits until the workers print the sum of the numbers from 1 to their count, and returns that count with the time. What they
+/// have printed since the time of an earlier count must begin above that.
+async fn counted(ns: &Namespace, (before, since): (u64, Timestamp)) -> Result<(u64, Timestamp)> {
+    // A pod that a rescale keeps has the earlier rows in its log too.
+    let since = format!("--since-time={:.0}", since + secs(1));
     let selector = format!("tiderace.dev/job={NAME},app.kubernetes.io/component=worker");
     let row = |line: &str| {
         let (count, sum) = line.split_once("+I[")?.1.strip_suffix(']')?.split_once(", ")?;
         Some((count.parse::<u64>().ok()?, sum.parse::<u64>().ok()?))
     };
     let (first, last) = until("the sum is right", RECOVERY, async || {
-        let log = ns.cluster().kubectl(&["-n", ns.name(), "logs", "-l", &selector, "--tail=-1"]).await?;
+        let log = ns.cluster().kubectl(&["-n", ns.name(), "logs", "-l", &selector, "--tail=-1", &since]).await?;
         let rows: Vec<_> = log.lines().filter_map(row).collect();
         // One worker can be ahead of another for a moment.
         let [(first, _), _, .., (last, sum)] = rows[..] else { anyhow::bail!("the rows are {rows:?}") };
@@ -54,7 +57,7 @@ async fn counted(ns: &Namespace, before: u64) -> Result<u64> {
     })
     .await?;
     ensure!(first > before, "the job had counted {before} rows, and began again at {first}");
-    Ok(last)
+    Ok((last, Timestamp::now()))
 }
 
 /// Moves the autoscaler's bounds, and waits until the job runs on that many workers.
@@ -91,7 +94,7 @@ pub async fn autoscaler_rescales_with_state(ns: Namespace) -> Result<()> {
     settled(&job, "Empty").await?;
     let selector = scale(&ns).await?["status"]["selector"].as_str().context("the scale has no selector")?.to_owned();
     let steps = async {
-        let count = counted(&ns, 0).await?;
+        let count = counted(&ns, (0, Timestamp::UNIX_EPOCH)).await?;
         rescale(&ns, &job, 2).await?;
         let count = counted(&ns, count).await?;
 

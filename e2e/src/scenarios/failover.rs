@@ -87,6 +87,38 @@ pub(super) async fn until_copied(job: &Job, witness: &str) -> Result<()> {
     .await
 }
 
+/// Under load and with copies, three workers become four and then two, in the pods that they have. A container that is killed
+/// afterwards comes back as a worker of the new size.
+pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
+    let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
+    let load = Load::start()?;
+    let job = start(&ns, with(totals("", None), "/storage/copies", json!(2))).await?;
+    let processes = async |count: usize| {
+        let pods = job.pods().await?;
+        let restarts = |pod: &Pod| Some(pod.status.as_ref()?.container_statuses.as_ref()?.first()?.restart_count);
+        anyhow::Ok(Vec::from_iter(pods.iter().take(count).map(|pod| (pod.uid(), restarts(pod)))))
+    };
+    for (workers, staying) in [(4, 3), (2, 2)] {
+        let before = processes(staying).await?;
+        cluster.kubectl(&["-n", ns.name(), "scale", "sj", "totals", &format!("--replicas={workers}")]).await?;
+        let status = settled(&job, "Checkpoint").await?["status"].clone();
+        flows(&job, "totals-0").await?;
+        let after = processes(staying).await?;
+        ensure!(after == before && status["workers"]["count"] == workers, "pods were {before:?} and are {after:?}: {status}");
+    }
+    let (second, epoch) = (pod(&job, "totals-1").await?, job.get().await?["status"]["epoch"].clone());
+    cluster.kill_in_pod(&second.uid().context("no uid")?, "tiderace")?;
+    until("the container has restarted", RECOVERY, async || {
+        ensure!(processes(2).await?.last() == Some(&(second.uid(), Some(1))), "not yet");
+        Ok(())
+    })
+    .await?;
+    flows(&job, "totals-1").await?;
+    ensure!(job.ready_within("Running", RECOVERY).await?["status"]["epoch"] == epoch, "the job was restarted");
+    check(load, &servers).await?;
+    delete(&job).await
+}
+
 /// Without S3: the node of worker 0 is lost, and the operator replaces its volume. Then the node of another worker is drained.
 pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
     const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";

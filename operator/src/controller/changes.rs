@@ -8,7 +8,7 @@ use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus, UpgradeMode};
 use crate::controller::context::Context;
 use crate::controller::decide::{
     ChangeFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot, final_snapshot_name,
-    pod_count, upgrade_mode, wants_restore,
+    upgrade_mode, wants_restore,
 };
 use crate::controller::execute::{ExecuteError, at, gone, only};
 use crate::controller::observe::Observation;
@@ -48,7 +48,13 @@ impl Context {
         };
         let snapshots = snapshots::facts(self, job, status, wanted).await?;
         let may_hold_output = self.may_hold_output(job, status, observed).await?;
-        Ok(ChangeFacts { default_mode: self.default_upgrade_mode, snapshots, template_order, may_hold_output })
+        Ok(ChangeFacts {
+            default_mode: self.default_upgrade_mode,
+            snapshots,
+            template_order,
+            may_hold_output,
+            ..ChangeFacts::default()
+        })
     }
 
     /// Whether a revision with more workers than the job has now could have written files to their volumes.
@@ -91,11 +97,12 @@ impl Context {
             }
             StateAction::ServeRestore => snapshots::serve_restore(self, job).await,
             StateAction::EndRestore => snapshots::end_restore(self, job).await,
-            StateAction::SettleSet { seen } => {
+            StateAction::RescalePods { pods } => self.rescale_pods(job, observation, status, pods).await,
+            StateAction::ScaleSet { seen, replicas } => {
                 let Some(deployed) = &status.deployed else { return Ok(()) };
                 let claim_size = observation.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
                 let (epoch, renderer_version) = (deployed.epoch, deployed.renderer_version);
-                let scale = Scale { epoch, replicas: pod_count(status), claim_size, renderer_version };
+                let scale = Scale { epoch, replicas: *replicas, claim_size, renderer_version };
                 self.apply_set(job, observation, status, (&deployed.revision, &deployed.image), scale, Some(seen)).await
             }
             StateAction::DeleteClaim { name, uid } => {

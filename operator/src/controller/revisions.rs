@@ -69,8 +69,13 @@ impl Context {
         self.apply(job, &object).await
     }
 
-    /// Deletes old ConfigMaps of revisions that aren't in the history, being planned or the source of the job's state.
-    pub(crate) async fn forget_old_revisions(&self, job: &Job, status: &StreamingJobStatus) -> Result<(), ExecuteError> {
+    /// Deletes old ConfigMaps of revisions that aren't in the history, `mounted`, being planned or the source of the job's state.
+    pub(crate) async fn forget_old_revisions(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        mounted: &[String],
+    ) -> Result<(), ExecuteError> {
         let maps = self.api("v1", "ConfigMap", &job.namespace);
         let found = maps
             .list_metadata(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name)))
@@ -86,6 +91,7 @@ impl Context {
         .into_iter()
         .flatten()
         .chain(status.history.iter().map(|entry| entry.revision.as_str()))
+        .chain(mounted.iter().map(String::as_str))
         .collect();
         let mut unused: Vec<_> = found
             .items

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use tiderace_crds::admin::snapshots::SnapshotReply;
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest};
 
 use crate::cluster::election::Monotonic;
@@ -109,7 +109,11 @@ impl WorkerApi for WorkerBackoff {
         self.call(target.address, || self.workers.snapshot(target, call))
     }
 
-    // Commands and plan checks bypass the backoff: they are sent once, and the caller has no alternative.
+    fn rescale<'a>(&'a self, target: &'a Target, request: &'a RescaleRequest) -> Call<'a, ()> {
+        self.call(target.address, || self.workers.rescale(target, request))
+    }
+
+    // Other commands and plan checks bypass the backoff: they are sent once, and the caller has no alternative.
 
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
         Box::pin(Permits::leave(self.workers.stop(target, order)))

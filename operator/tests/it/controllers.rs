@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use crate::api_server::{ApiServer, Key, Propagation, State};
 use crate::ordered_state::order_of;
-use crate::worker::{Outcome, check, revision_of, workers_of};
+use crate::worker::{Outcome, can_rescale, check, revision_of, workers_of};
 
 /// The most pods that a test gives a StatefulSet.
-const PODS_MAX: u64 = 3;
+const PODS_MAX: u64 = 8;
 
 impl ApiServer {
     /// What they do in a while.
@@ -134,12 +134,13 @@ impl State {
             let labels = &p["metadata"]["labels"];
             k.0 == "pods" && labels["tiderace.dev/epoch"].is_string() && labels["tiderace.dev/job"] == *job
         });
-        for (_, other) in others {
+        for (_, other) in others.filter(|(_, other)| !(can_rescale(&self.workers, other) && self.workers.is_idle(other))) {
             assert_eq!(other["metadata"]["labels"]["tiderace.dev/epoch"], epoch.to_string(), "two epochs at once");
         }
         let ordinal: usize = pod_key.2.rsplit('-').next().unwrap().parse().unwrap();
         let previous_workers = order_of(&pod).map_or(0, |order| order.previous_workers as usize);
-        assert!(ordinal < workers_of(&pod).max(previous_workers), "more pods than the job has workers");
+        let can_wait = can_rescale(&self.workers, &pod);
+        assert!(ordinal < workers_of(&pod).max(previous_workers) || can_wait, "more pods than the job has workers");
         for template in set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
             let volume = template["metadata"]["name"].as_str().unwrap();
             let claim = format!("{volume}-{}", pod_key.2);

@@ -12,6 +12,7 @@ mod copies;
 mod deletion;
 mod election;
 mod failures;
+mod in_place;
 mod labels;
 mod left_behind;
 mod legacy;

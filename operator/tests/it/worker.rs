@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use serde_json::{Value, json};
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StartOrder, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StartOrder, StatusReply, StopRequest};
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::{Manifest, Rows, StreamingJobSpec};
 use tiderace_operator::certificates::Contents;
@@ -65,6 +65,7 @@ pub struct Process {
     /// On how many volumes each one's state is.
     copies: usize,
     is_old: bool,
+    can_rescale: bool,
     /// Its termination message if it fails.
     cause: &'static str,
     /// Its order, if it follows one, and the state that it has loaded.
@@ -133,6 +134,10 @@ pub struct Workers {
     pub busy_percent: Option<u64>,
     /// Instead, the work that they share: from which second on, and in percent of one worker.
     pub work: Vec<(u64, u64)>,
+    /// Whether the workers of current images follow a rescale in their pods.
+    pub rescale_in_place: bool,
+    /// A pod that refuses to.
+    pub refuses_rescale: Option<&'static str>,
     handshakes: HashMap<String, Result<(), String>>,
 }
 
@@ -153,6 +158,12 @@ pub fn revision_of(volume: &Value) -> &Value {
 /// The value of a pod's `--workers`.
 pub fn workers_of(pod: &Value) -> usize {
     pod["spec"]["containers"][0]["args"][2].as_str().map_or(1, |count| count.parse().unwrap())
+}
+
+/// Whether a pod's worker can follow a rescale.
+pub fn can_rescale(workers: &Workers, pod: &Value) -> bool {
+    let variables = pod["spec"]["containers"][0]["env"].as_array().unwrap();
+    workers.rescale_in_place && variables.iter().any(|variable| variable["name"] == "TIDERACE_RESCALE")
 }
 
 /// Whether the file `checkpointed` is in a pod's folder with the manifest.
@@ -235,6 +246,7 @@ impl Process {
             workers: workers_of(pod),
             copies: workers_of(pod).min(spec_of(state, pod).copies() as usize),
             is_old,
+            can_rescale: can_rescale(&state.workers, pod) && !is_old,
             cause: "TR-2002: division by zero",
             order: order_of(pod).filter(|_| state.workers.ordered.is_on && !is_old),
             start: None,
@@ -243,6 +255,14 @@ impl Process {
             let (worker, time) = (&process.certificates.0, Timestamp::from_millisecond(now as i64).unwrap());
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], Some("tiderace-worker"), time).unwrap();
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], None, time).unwrap();
+        }
+        if let Some(text) = pod["metadata"]["annotations"]["tiderace.dev/rescale"].as_str() {
+            process.follow(&serde_json::from_str(text).unwrap(), now);
+        }
+        let previous_workers = process.order.as_ref().map_or(0, |order| order.previous_workers as usize);
+        if process.ordinal() >= process.workers.max(previous_workers) {
+            (process.state, process.order) = (WorkerState::Starting, None);
+            return process;
         }
         let ended = process.volume.as_ref().and_then(|volume| state.workers.volumes.get(volume));
         let is_own = |ended: &&Ended| {
@@ -259,6 +279,12 @@ impl Process {
             (process.state, process.cause) = (WorkerState::Failed, "TR-5003: the volume has no checkpoint");
         }
         process
+    }
+
+    fn follow(&mut self, request: &RescaleRequest, now: u64) {
+        (self.epoch, self.workers, self.order) = (request.epoch, request.workers as usize, Some(request.order.clone()));
+        (self.state, self.started, self.copies) = (WorkerState::Running, now, self.copies.min(self.workers));
+        (self.start, self.drains_since, self.operation_id) = (None, None, None);
     }
 
     fn ordinal(&self) -> usize {
@@ -371,6 +397,11 @@ impl Workers {
         self.processes.insert(uid(pod), process);
     }
 
+    /// Whether a pod's process is stopped or spare, or has not started.
+    pub fn is_idle(&self, pod: &Value) -> bool {
+        self.processes.get(&uid(pod)).is_none_or(|process| matches!(process.state, WorkerState::Stopped | WorkerState::Starting))
+    }
+
     pub fn is_there(&self, pod: &Value) -> bool {
         self.processes.contains_key(&uid(pod))
     }
@@ -422,7 +453,7 @@ impl Workers {
             process.state = WorkerState::Finished;
         }
         let is_drained = process.drains_since.is_some_and(|since| now >= since + self.drains_for_ms);
-        if is_drained && matches!(process.state, WorkerState::Running | WorkerState::Draining) {
+        if is_drained && matches!(process.state, WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
             process.state = WorkerState::Stopped;
         }
         // An end by a signal is the pod's, not the job's.
@@ -443,8 +474,7 @@ impl Workers {
             return Outcome::Failed { restarts: process.restarts, message: process.cause };
         }
         let is_loading = process.workers == 1 && process.ordinal() == 0 && process.order.is_some() && process.start.is_none();
-        let is_ready =
-            !is_loading && matches!(process.state, WorkerState::Running | WorkerState::Finished | WorkerState::Stopped);
+        let is_ready = !is_loading && process.state != WorkerState::Draining;
         Outcome::Up { is_ready: is_ready && !self.silent.contains(&process.address) }
     }
 
@@ -557,9 +587,28 @@ impl State {
         let reply = json!({
             "job": process.job, "epoch": process.epoch, "state": self.workers.state_of(process), "planHash": "sha256:1", "cores": 1, "rowsIn": rows,
             "rowsOut": 2, "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 0, "startedMs": process.started,
-            "operationId": process.operation_id,
+            "operationId": process.operation_id, "canRescale": process.can_rescale,
         });
         Ok(serde_json::from_value(reply).unwrap())
+    }
+
+    fn rescale(&mut self, target: &Target, request: &RescaleRequest) -> Result<(), CallError> {
+        let (id, now) = (self.reach(target)?, self.now_ms());
+        if self.workers.processes[&id].epoch == request.epoch {
+            return Ok(());
+        }
+        let pod = self.objects.values().find(|object| uid(object) == id).unwrap();
+        let recorded = pod["metadata"]["annotations"]["tiderace.dev/rescale"].as_str().map(serde_json::from_str);
+        let recorded: Option<RescaleRequest> = recorded.transpose().unwrap();
+        assert_eq!(recorded.as_ref(), Some(request), "a restart of the container would undo the rescale");
+        let runs = |other: &Process| matches!(other.state, WorkerState::Running | WorkerState::Draining);
+        assert!(!self.workers.processes.values().any(|other| other.epoch < request.epoch && runs(other)), "two epochs at once");
+        let process = self.workers.processes.get_mut(&id).unwrap();
+        if self.workers.refuses_rescale == Some(process.name.as_str()) {
+            return Err(refused(409, "this worker has not stopped"));
+        }
+        process.follow(request, now);
+        Ok(())
     }
 
     pub fn stop(&mut self, target: &Target, order: &StopRequest) -> Result<(), CallError> {
@@ -748,6 +797,10 @@ impl worker_client::WorkerApi for ApiServer {
             let read = if state.workers.rows_move { state.now_ms() / 100 } else { 3 };
             Ok(Progress { rows: Rows { read, written: 2, dropped: 0 }, lag: None })
         })
+    }
+
+    fn rescale<'a>(&'a self, target: &'a Target, request: &'a RescaleRequest) -> Call<'a, ()> {
+        self.call(target.address, |state| state.rescale(target, request))
     }
 
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {

@@ -1,5 +1,6 @@
 //! Brings a worker's state back to its own volume, which may be outdated or empty.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -140,8 +141,10 @@ impl Transport for Folders {
     }
 }
 
-/// Brings the state of all workers of a job home, while none of them runs and all volumes are on this machine.
-pub fn recover_all(volumes: impl Iterator<Item = Settings>, is_optional: bool) -> Result<()> {
+/// Brings the state of all workers of a job home, while none of them runs and all volumes are on this machine. The `optional` ones
+/// need not have a copy left.
+pub fn recover_all(volumes: impl Iterator<Item = Settings>, optional: Range<usize>) -> Result<()> {
     let folders = Folders(volumes.map(Copies::open).collect::<Result<_>>()?);
-    folders.0.iter().try_for_each(|copies| copies.recover(&folders, Duration::ZERO, is_optional, &|| false))
+    let is_optional = |copies: &Copies| optional.contains(&copies.settings.ordinal);
+    folders.0.iter().try_for_each(|copies| copies.recover(&folders, Duration::ZERO, is_optional(copies), &|| false))
 }

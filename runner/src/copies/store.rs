@@ -42,6 +42,13 @@ pub struct Settings {
     pub place: Place,
 }
 
+impl Settings {
+    /// Where this worker keeps its copy of a seat, and the record of who has one.
+    pub fn folder_of(&self, seat: usize) -> PathBuf {
+        self.folder.join(format!("worker-{seat}"))
+    }
+}
+
 /// One worker's share of the copies.
 #[derive(Debug)]
 pub struct Copies {
@@ -78,7 +85,7 @@ impl Copies {
         let is_asked_for = settings.wanted > 1;
         settings.wanted = settings.wanted.clamp(1, settings.workers);
         let open = |seat: usize| {
-            let folder = settings.folder.join(format!("worker-{seat}"));
+            let folder = settings.folder_of(seat);
             let root = if seat == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
             let replica = Replica::open(folder.clone(), settings.layout.at(root))?;
             let Stored { promised, record } = read_checked(&folder, RECORD_FILE)?.unwrap_or_default();

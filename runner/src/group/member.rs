@@ -106,8 +106,9 @@ impl Runner<'_> {
             group.stop_takeovers();
             ended
         });
-        // The process may stay up for a long time.
-        group.warm.trim(&[], &[], 0);
+        // The process may stay up for a long time, unless it was ordered to stop: a rescale may follow that.
+        let kept = matches!(ended, Ok((RunEnd::Ordered(_), _))).then_some(group.ordinal);
+        group.warm.trim(kept.as_slice(), &[], 0);
         ended
     }
 

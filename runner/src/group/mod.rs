@@ -111,6 +111,12 @@ impl Group {
         })
     }
 
+    /// Has the cores start from the state that an earlier group of this process has left in `warm`.
+    #[must_use]
+    pub fn with_warm_state(self, warm: Arc<WarmState>) -> Self {
+        Self { warm, ..self }
+    }
+
     fn node(&self) -> Arc<Node> {
         self.node.get()
     }

@@ -139,7 +139,7 @@ fn bring_home(location: &Path) -> Result<()> {
     let (workers, start) = (COPYING_WORKERS.load(Ordering::Relaxed), format!("at {}", scheduler::now_us()));
     let volumes =
         Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, (workers, workers), start.clone())));
-    if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), false) } else { Ok(()) }
+    if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), 0..0) } else { Ok(()) }
 }
 
 impl Deployment {

@@ -495,6 +495,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "JSON", env = admin::START_VARIABLE, hide_env = true)]
     pub start_order: Option<String>,
 
+    /// The last rescale, as JSON, which replaces --deploy-epoch, --workers and --start-order. Empty allows a first one
+    #[arg(long, value_name = "JSON", env = admin::v1::RESCALE_VARIABLE, hide_env = true)]
+    pub rescale: Option<String>,
+
     /// Directory with the revision that wrote the state, like --job-directory; it need not exist
     #[arg(long, value_name = "DIR", default_value = admin::PREVIOUS_DIRECTORY, env = PREVIOUS_DIRECTORY_VARIABLE, hide_env = true)]
     pub previous_directory: PathBuf,

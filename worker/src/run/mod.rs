@@ -189,7 +189,7 @@ fn plan_job(job: &Starting<'_>, arguments: &RunArgs, demand: &Demand) -> Result<
     // Bare queries print their changes: rows that were collected before a crash would be missing in a table.
     let (restore, plan) = job.plan(&planner, working)?;
     workers::check_one_process(&restore)?;
-    workers::copies::remove_unusable(restore.directory(), 1, 1)?;
+    workers::copies::remove_unwanted(restore.directory(), 1)?;
     if fresh
         .is_ok_and(|fresh| fresh.edition() != plan.edition() && plan.keeps_state() && fresh.fingerprint() != plan.fingerprint())
     {

@@ -47,7 +47,7 @@ impl std::fmt::Debug for Clients {
 }
 
 impl Clients {
-    /// Starts serving for the rest of the process's life.
+    /// Starts serving for the rest of the deploy epoch.
     pub(super) async fn start(host: &Arc<Host>, flags: &ServeArgs, ordinal: usize, transfer: Arc<Transfer>) -> Result<()> {
         let (flags, runtime) = (flags.clone(), tokio::runtime::Handle::current());
         let (server, credentials, workers, is_reload_failing) = Default::default();
@@ -56,9 +56,9 @@ impl Clients {
             this.open(host).await?;
         }
         host.set_clients(this.clone());
-        let host = host.clone();
-        let thread = std::thread::Builder::new().name("samples".to_owned()).spawn(move || this.maintain(&host, &transfer));
-        thread.map(drop).map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))
+        let (builder, shared) = (std::thread::Builder::new().name("samples".to_owned()), host.clone());
+        let spawned = host.threads.spawn(builder, move || this.maintain(&shared, &transfer));
+        spawned.map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))
     }
 
     pub fn server(&self) -> Option<Arc<Server>> {
@@ -82,8 +82,8 @@ impl Clients {
         self.server()
     }
 
-    /// Closes those ports and their connections, so that clients look for worker 0 again.
-    pub fn hand_back(&self, host: &Host) {
+    /// Closes the ports and their connections, so that clients look for worker 0 again.
+    pub fn close(&self, host: &Host) {
         let server = lock(&self.server).take();
         server.iter().for_each(|server| server.close());
         *lock(&self.credentials) = None;
@@ -103,7 +103,9 @@ impl Clients {
                 let serving = host.group().and_then(|group| standby_for(&group.state(), 0)).unwrap_or(0);
                 transfer.send_samples(serving, &self.samples(host), &mut connection);
             }
-            std::thread::sleep(SAMPLE_INTERVAL);
+            if !host.threads.pause(SAMPLE_INTERVAL) {
+                return;
+            }
         }
     }
 

@@ -22,11 +22,23 @@ const PLACEHOLDER: &str = "{ordinal}";
 /// The directory of the Raft log, relative to the working directory.
 const RAFT_DIRECTORY: &str = ".raft";
 
+/// What a pod does in a deploy epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Worker,
+    /// It was a worker, and serves its volume to the others.
+    Donor,
+    /// It waits for the rescale that makes it a worker.
+    Spare,
+}
+
 /// How this process takes part in its job.
 #[derive(Debug)]
 pub(crate) struct Membership {
     ordinal: usize,
     workers: usize,
+    /// With the donors.
+    pods: usize,
     /// `None` for a job's only worker, for a donor, and once the group is joined.
     peers: Option<Peers>,
     link_timeout: Option<Duration>,
@@ -48,7 +60,7 @@ impl Membership {
             peers.insert(Peers::new(ordinal, addresses, listener, tls)).advertise = flags.pod_ip;
         }
         let (link_timeout, failover_timeout, pin) = (flags.link_timeout, flags.failover_timeout, !flags.pinning.no_pin);
-        Ok(Self { ordinal, workers, peers, link_timeout, failover_timeout, pin })
+        Ok(Self { ordinal, workers, pods, peers, link_timeout, failover_timeout, pin })
     }
 
     pub fn workers(&self) -> usize {
@@ -59,9 +71,12 @@ impl Membership {
         self.ordinal
     }
 
-    /// Whether this pod is no longer a worker, and only serves its volume.
-    pub fn is_donor(&self) -> bool {
-        self.ordinal >= self.workers
+    pub fn role(&self) -> Role {
+        match self.ordinal {
+            ordinal if ordinal < self.workers => Role::Worker,
+            ordinal if ordinal < self.pods => Role::Donor,
+            _ => Role::Spare,
+        }
     }
 
     pub fn failover_timeout(&self, has_copies: bool) -> Duration {
@@ -85,10 +100,15 @@ impl Membership {
         config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
         config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
-        let group = Arc::new(Group::start(config, Some(copies))?);
+        let group = Arc::new(Group::start(config, Some(copies))?.with_warm_state(host.warm.clone()));
         host.set_group(group.clone());
         Ok(group)
     }
+}
+
+/// Whether the pod can follow a rescale: it finds any number of peers, and a restart of its container doesn't undo it.
+pub(super) fn can_rescale(flags: &ServeArgs) -> bool {
+    flags.rescale.is_some() && flags.peers.as_ref().is_some_and(|peers| peers.contains(PLACEHOLDER))
 }
 
 fn invalid(message: String, hint: &str) -> Diagnostic {
@@ -100,7 +120,7 @@ fn ordinal(flags: &ServeArgs, pods: usize) -> Result<usize, Diagnostic> {
     let workers = usize::from(flags.workers);
     let of_pod = || flags.pod_name.as_deref()?.rsplit_once('-')?.1.parse::<usize>().ok();
     match flags.ordinal.map(usize::from).or_else(of_pod) {
-        Some(ordinal) if ordinal < pods => Ok(ordinal),
+        Some(ordinal) if ordinal < pods || can_rescale(flags) => Ok(ordinal),
         Some(ordinal) => Err(invalid(
             format!("worker {ordinal} is not part of the job, whose ordinals are 0 to {}", workers - 1),
             "remove this pod: the number of workers is set by the StreamingJob, not by its StatefulSet",

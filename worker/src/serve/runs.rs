@@ -15,8 +15,7 @@ use super::host::{Host, Reporter, TakenOver};
 use super::peers::Membership;
 use super::setup::{Orders, Problems, Setup, one};
 use super::start::Start;
-use super::volume::work_directory::WorkDirectory;
-use super::volume::{end_mark, exceptions, fence, owner};
+use super::volume::{end_mark, exceptions, fence, owner, work_directory};
 use crate::cli::args::ServeArgs;
 use crate::job::job_file::JobFile;
 use crate::job::plan_check;
@@ -124,10 +123,8 @@ fn is_stopped_for_good(host: &Host, group: &Group) -> bool {
 
 /// Locks the working directory, and reads what earlier processes of the job left there.
 fn open_work_directory(host: &Host, arguments: &ServeArgs, start: &Start) -> Result<PathBuf, Diagnostic> {
-    let work = WorkDirectory::open(&arguments.work_directory)?;
-    let path = work.path().to_owned();
-    // The lock is held as long as the process lives: the next one must not start while sinks or Raft may still write.
-    std::mem::forget(work);
+    let path = arguments.work_directory.clone();
+    work_directory::hold(&path)?;
     if let Some(uid) = &start.uid {
         let forget = || [fence::FILE, exceptions::FILE].iter().try_for_each(|name| remove_file(&path, name));
         if let Err(error) = owner::take_over(&path, owner::WORK_OWNER_FILE, uid, forget) {

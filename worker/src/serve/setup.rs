@@ -22,8 +22,7 @@ use super::secrets;
 use super::start::Start;
 use super::state::ordered;
 use super::state::{copies, folders, unordered};
-use super::volume::owner;
-use super::volume::work_directory::WorkDirectory;
+use super::volume::{owner, work_directory};
 use crate::cli::args::ServeArgs;
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
@@ -32,8 +31,8 @@ use crate::job::{checkpoints, machine, plan_check, pod_memory, secret_files};
 use crate::serving::{Resources, ingest};
 use crate::transfer::{Checkpoints, Transfer};
 
-/// How often a donor checks whether it is asked to stop.
-const DONOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a pod that is not a worker checks whether it is asked to stop.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) type Problems = Vec<Problem>;
 
@@ -156,6 +155,10 @@ impl<'a> Setup<'a> {
     ) -> Result<(Self, JobPlan), Problems> {
         let secrets = read_secrets(host, &arguments.secrets_directory, file)?;
         let (workers, ordinal) = (membership.workers(), membership.ordinal());
+        if workers == 1 {
+            // A job's only worker always loads its state.
+            host.warm.clear();
+        }
         let cores = own_cores(file, workers).map_err(one)?;
         let given = Given { secrets: secrets.clone(), ..Given::default() };
         let errors = |errors| plan_check::problems_in(&errors, file);
@@ -286,23 +289,27 @@ pub(super) fn donate(
     membership: &Membership,
     orders: &Orders,
 ) -> Result<(), Problems> {
-    let work = WorkDirectory::open(&arguments.work_directory).map_err(one)?;
+    work_directory::hold(&arguments.work_directory).map_err(one)?;
     let given = Given { secrets: read_secrets(host, &arguments.secrets_directory, file)?, ..Given::default() };
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
     copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
     let directory = if is_remote(directory) { Path::new(checkpoints::DIRECTORY_DEFAULT) } else { directory };
-    orders.transfer.donate(&folders::base(work.path(), directory, membership.ordinal(), membership.workers()));
-    host.set_donor();
+    orders.transfer.donate(&folders::base(&arguments.work_directory, directory, membership.ordinal(), membership.workers()));
     tracing::info!(job = file.name, "this pod is no longer a worker; serving its checkpoints to the others");
-    while !host.is_asked_to_stop() {
-        host.set_idle();
-        std::thread::sleep(DONOR_POLL_INTERVAL);
-    }
-    // The others may read the volume for as long as the process lives.
-    std::mem::forget(work);
-    host.end(WorkerState::Stopped, |_| {});
+    stay_idle(host);
     Ok(())
+}
+
+/// Keeps a pod that is not a worker ready, until the process is asked to stop.
+pub(super) fn stay_idle(host: &Host) {
+    host.set_donor();
+    host.warm.clear();
+    host.set_idle();
+    while !host.is_asked_to_stop() && host.threads.pause(IDLE_POLL_INTERVAL) {
+        host.set_idle();
+    }
+    host.end(WorkerState::Stopped, |_| {});
 }
 
 fn read_secrets(host: &Host, directory: &Path, file: &JobFile) -> Result<Secrets, Problems> {

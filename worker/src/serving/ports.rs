@@ -58,12 +58,13 @@ impl Ports {
             if let Err(error) = runtime.block_on(serving) {
                 tracing::error!(%error, "cannot serve clients");
             }
-            runtime.shutdown_background();
+            // Only then is the SQL port free again.
+            runtime.shutdown_timeout(SHUTDOWN_GRACE);
         })?;
         Ok(Self { handle, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Blocks for at most [`SHUTDOWN_GRACE`].
+    /// Blocks for at most twice [`SHUTDOWN_GRACE`].
     pub fn close(&self) {
         self.handle.graceful_shutdown(Some(SHUTDOWN_GRACE));
         let _panicked = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take().map(JoinHandle::join);

@@ -2,6 +2,7 @@
 //! end marker and its Raft log, would wait for them for ever.
 
 use std::sync::Arc;
+use std::thread::Builder;
 use std::time::Duration;
 
 use tiderace_crds::admin::WorkerState;
@@ -18,15 +19,14 @@ impl Transfer {
             return;
         }
         let this = self.clone();
-        if let Err(error) = std::thread::Builder::new().name("end".to_owned()).spawn(move || this.ask_until_end()) {
+        if let Err(error) = self.host.threads.spawn(Builder::new().name("end".to_owned()), move || this.ask_until_end()) {
             tracing::warn!(%error, "cannot start a thread; this worker will not notice if the job has finished without it");
         }
     }
 
     fn ask_until_end(&self) {
         let others = (0..self.workers).filter(|worker| *worker != self.ordinal);
-        for worker in others.cycle().take_while(|_| !self.host.has_ended()) {
-            std::thread::sleep(ASK_INTERVAL);
+        for worker in others.cycle().take_while(|_| !self.host.has_ended() && self.host.threads.pause(ASK_INTERVAL)) {
             let ask = || self.peers.client(worker).is_ok_and(|mut client| client.get(routes::FINISHED).unwrap_or(false));
             if self.host.waits_for_run() && ask() {
                 tracing::info!("worker {worker} reports that the job has finished; not running it again");

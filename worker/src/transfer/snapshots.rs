@@ -1,12 +1,12 @@
-//! The snapshots that worker 0 is taking, each on a thread of its own. Only their pins outlast the process; the operator repeats
-//! its request after a restart.
+//! The snapshots that worker 0 is taking, each on a thread of its own. Only their pins outlast the deploy epoch; the operator
+//! repeats its request after a restart or a rescale.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::JoinHandle;
+use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotRequest, SnapshotState};
@@ -34,7 +34,7 @@ const CANCEL_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// By name.
 #[derive(Debug, Default)]
-pub(super) struct Snapshots(Mutex<BTreeMap<String, (Arc<Snapshot>, JoinHandle<()>)>>);
+pub(super) struct Snapshots(Mutex<BTreeMap<String, Arc<Snapshot>>>);
 
 #[derive(Debug)]
 struct Snapshot {
@@ -51,6 +51,11 @@ impl Snapshot {
 
     fn reply(&self) -> SnapshotReply {
         lock(&self.reply).clone()
+    }
+
+    /// Whether its thread is still at work.
+    fn is_pending(&self) -> bool {
+        lock(&self.reply).state == SnapshotState::Pending
     }
 
     fn is_over(&self) -> bool {
@@ -76,29 +81,29 @@ impl Transfer {
             return Err(invalid(format!("worker 0 takes snapshots, not worker {}", self.ordinal)));
         }
         let mut all = lock(&self.snapshots.0);
-        if let Some((known, _)) = all.get(&request.name) {
+        if let Some(known) = all.get(&request.name) {
             if (&known.request.pin, &known.request.uri) != (&request.pin, &request.uri) {
                 return Err(invalid(format!("snapshot '{}' was requested with another pin or uri", request.name)));
             }
             return Ok(known.reply());
         }
         if all.len() >= REMEMBERED_MAX {
-            all.retain(|_, (known, _)| !known.is_over());
+            all.retain(|_, known| !known.is_over());
         }
-        if all.values().filter(|(known, _)| !known.is_over()).count() >= SNAPSHOTS_MAX {
+        if all.values().filter(|known| !known.is_over()).count() >= SNAPSHOTS_MAX {
             return Err(Fault::Wait(format!("{SNAPSHOTS_MAX} snapshots are being taken")));
         }
         let reply = SnapshotReply::new(&request.name, SnapshotState::Pending);
         let (is_cancelled, pinned) = Default::default();
         let snapshot = Arc::new(Snapshot { request, reply: Mutex::new(reply.clone()), is_cancelled, pinned });
         let (this, own) = (self.clone(), snapshot.clone());
-        let thread = std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || this.take(&own));
-        all.insert(reply.name.clone(), (snapshot, thread.map_err(Diagnostic::internal)?));
+        let spawned = self.host.threads.spawn(Builder::new().name("snapshot".to_owned()), move || this.take(&own));
+        all.insert(reply.name.clone(), spawned.map(|()| snapshot).map_err(Diagnostic::internal)?);
         Ok(reply)
     }
 
     fn known(&self, name: &str) -> Option<Arc<Snapshot>> {
-        lock(&self.snapshots.0).get(name).map(|(known, _)| known.clone())
+        lock(&self.snapshots.0).get(name).cloned()
     }
 
     pub(super) fn snapshot_reply(&self, name: &str) -> Option<SnapshotReply> {
@@ -111,7 +116,7 @@ impl Transfer {
         let (known, began) = (self.known(name), Instant::now());
         known.iter().for_each(|known| known.is_cancelled.store(true, Ordering::Relaxed));
         // An upload that went on would leave objects behind after `snapshot-delete`.
-        while lock(&self.snapshots.0).get(name).is_some_and(|(_, thread)| !thread.is_finished()) {
+        while known.as_ref().is_some_and(|known| known.is_pending()) {
             if began.elapsed() > CANCEL_TIME_MAX {
                 return Err(Fault::Wait(format!("snapshot '{name}' is being cancelled")));
             }
@@ -126,7 +131,7 @@ impl Transfer {
     }
 
     fn is_in_use(&self, pin: &str) -> bool {
-        lock(&self.snapshots.0).values().any(|(known, _)| known.pin() == pin && !known.is_over())
+        lock(&self.snapshots.0).values().any(|known| known.pin() == pin && !known.is_over())
     }
 
     /// A part that a worker can't remove now is removed at its next start.
@@ -167,8 +172,12 @@ impl Transfer {
     /// The body of a snapshot's thread.
     fn take(&self, snapshot: &Snapshot) {
         let report = |what: &str| lock(&snapshot.reply).message = Some(self.host.redact(&format!("waiting for {what}")));
-        let is_cancelled = || snapshot.is_cancelled.load(Ordering::Relaxed);
+        let is_cancelled = || snapshot.is_cancelled.load(Ordering::Relaxed) || self.host.threads.is_over();
         let taken = self.pin_and_upload(snapshot, Watcher { report: &report, is_cancelled: &is_cancelled });
+        if taken.is_err() && self.host.threads.is_over() {
+            // It has not failed: the operator asks for it again in the next deploy epoch.
+            return;
+        }
         let (mut reply, name) = (lock(&snapshot.reply), snapshot.request.name.as_str());
         reply.message = None;
         match taken {

@@ -195,10 +195,12 @@ impl Transfer {
     /// with its first complete checkpoint.
     fn publish(&self, agreement: Agreement, volume: PathBuf) {
         *lock(&self.announcement) = Some(Announcement::Prepared(agreement));
-        let (scratch, pins) = (self.scratch.clone(), self.pins.clone());
-        let spawned = std::thread::Builder::new().name("tidy".to_owned()).spawn(move || {
+        let (scratch, pins, host) = (self.scratch.clone(), self.pins.clone(), self.host.clone());
+        let spawned = self.host.threads.spawn(std::thread::Builder::new().name("tidy".to_owned()), move || {
             while volume.join(START_FOLDER).exists() {
-                std::thread::sleep(TIDY_INTERVAL);
+                if !host.threads.pause(TIDY_INTERVAL) && volume.join(START_FOLDER).exists() {
+                    return;
+                }
             }
             tidy(&scratch);
             if let Err(error) = pins.note_published(&volume) {

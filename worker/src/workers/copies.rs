@@ -1,13 +1,14 @@
 //! The copies that the workers of `run --copies` keep of each other's folders.
 
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::remote::is_remote;
 use tiderace_runner::copies::{Layout, Place, Settings, recover_all};
 
-use super::directory::{self, Record, WorkerDirectory};
+use super::directory::{self, Directory, Record, WorkerDirectory};
 use crate::cli::args::RunArgs;
 use crate::job::job_file::JobFile;
 
@@ -33,19 +34,23 @@ pub(super) fn settings(directory: &Path, ordinal: usize, (workers, wanted): (usi
 /// Gives each worker's folder its current state, so that the directory can be read like any other. The caller holds its lock.
 /// `is_optional` accepts that a state has no copy left.
 pub(super) fn bring_home(directory: &Path, record: &Record, is_optional: bool) -> Result<()> {
-    let workers = record.shape.workers;
-    if (0..workers).all(|ordinal| !WorkerDirectory::of(directory, ordinal).copies().exists()) {
+    if !has_copies(directory, record) {
         return Ok(());
     }
     // No start has this name, so every state is claimed.
-    let start = format!("after {} in {}", record.epoch, std::process::id());
-    recover_all((0..workers).map(|ordinal| settings(directory, ordinal, (workers, workers), start.clone())), is_optional)
+    let (start, workers) = (format!("after {} in {}", record.epoch, std::process::id()), record.shape.workers);
+    let volumes = (0..record.folders()).map(|ordinal| settings(directory, ordinal, (workers, workers), start.clone()));
+    recover_all(volumes, if is_optional { 0..record.folders() } else { record.rescaled.clone() })
+}
+
+fn has_copies(directory: &Path, record: &Record) -> bool {
+    (0..record.folders()).any(|ordinal| WorkerDirectory::of(directory, ordinal).copies().exists())
 }
 
 /// The directory's record and its lock, if any worker has copies.
 fn lock_if_any(directory: &Path) -> Result<Option<(Record, File)>> {
-    let has_copies = |record: &Record| (0..record.shape.workers).any(|at| WorkerDirectory::of(directory, at).copies().exists());
-    Record::read(directory)?.filter(has_copies).map(|record| Ok((record, directory::lock(directory)?))).transpose()
+    let record = Record::read(directory)?.filter(|record| has_copies(directory, record));
+    record.map(|record| Ok((record, directory::lock(directory)?))).transpose()
 }
 
 /// Like [`bring_home`], before a job is planned.
@@ -58,14 +63,37 @@ pub(crate) fn recover(directory: &Path, arguments: &RunArgs) -> Result<()> {
     }
 }
 
-/// Removes the copies that `workers` who keep `copies` cannot use. A job that is refused must not get here.
-pub(crate) fn remove_unusable(directory: &Path, workers: usize, copies: usize) -> Result<()> {
+/// Removes all copies, unless the job keeps several `copies`. A job that is refused must not get here.
+pub(crate) fn remove_unwanted(directory: &Path, copies: usize) -> Result<()> {
     let Some((mut record, _lock)) = lock_if_any(directory)? else { return Ok(()) };
-    if !record.discards_copies && copies > 1 && workers == record.shape.workers {
+    if !record.discards_copies && copies > 1 {
         return Ok(());
     }
     // The copies that a crash leaves must not pass for the last ones.
     record.discards_copies = true;
     record.write(directory)?;
-    (0..record.shape.workers).try_for_each(|ordinal| directory::remove_folder(&WorkerDirectory::of(directory, ordinal).copies()))
+    remove_folders(directory, 0..record.folders())
+}
+
+fn remove_folders(directory: &Path, mut ordinals: Range<usize>) -> Result<()> {
+    ordinals.try_for_each(|ordinal| directory::remove_folder(&WorkerDirectory::of(directory, ordinal).copies()))
+}
+
+/// Removes the copies of workers that the checkpoint of `stored_workers` doesn't have. A new worker would take them for its state.
+pub(super) fn forget_former_workers(directory: &Directory, stored_workers: usize) -> Result<()> {
+    let folders = directory.record.folders();
+    (0..folders).try_for_each(|ordinal| {
+        let volume = settings(&directory.path, ordinal, (folders, folders), String::new());
+        (stored_workers..folders).try_for_each(|seat| directory::remove_folder(&volume.folder_of(seat)))
+    })
+}
+
+/// Call it once the start has a checkpoint: the copies in the folders of former workers no longer count.
+pub(super) fn end_rescale(directory: &mut Directory) -> Result<()> {
+    if directory.record.rescaled.is_empty() {
+        return Ok(());
+    }
+    remove_folders(&directory.path, directory.record.shape.workers..directory.record.folders())?;
+    directory.record.rescaled = 0..0;
+    directory.write()
 }

@@ -9,6 +9,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub(super) struct Record {
     /// The workers' copies are being removed, and no longer count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub discards_copies: bool,
+    /// The workers that have come or gone since the last checkpoint that is known. Their folders may have copies, and no state.
+    #[serde(default, skip_serializing_if = "Range::is_empty")]
+    pub rescaled: Range<usize>,
 }
 
 /// The directory, locked until this is dropped.
@@ -134,6 +138,11 @@ impl Shape {
 }
 
 impl Record {
+    /// How many workers' folders may have copies.
+    pub fn folders(&self) -> usize {
+        self.shape.workers.max(self.rescaled.end)
+    }
+
     /// `None` if no job with workers has used the directory.
     pub fn read(path: &Path) -> Result<Option<Self>, Diagnostic> {
         let damaged = |reason: String| {
@@ -201,8 +210,9 @@ pub(super) fn remove_folder(folder: &Path) -> Result<(), Diagnostic> {
 }
 
 impl Directory {
-    /// Creates or locks the directory, and counts this start. [`Self::write`] records it.
-    pub fn open(path: PathBuf, shape: Shape) -> Result<Self, Diagnostic> {
+    /// Creates or locks the directory, and counts this start. [`Self::write`] records it. The newest checkpoint is of
+    /// `stored_workers`.
+    pub fn open(path: PathBuf, shape: Shape, stored_workers: usize) -> Result<Self, Diagnostic> {
         let lock = lock(&path)?;
         let mut record = Record::read(&path)?.unwrap_or(Record {
             format: FORMAT,
@@ -210,7 +220,9 @@ impl Directory {
             epoch: 0,
             has_checkpoint: false,
             discards_copies: false,
+            rescaled: 0..0,
         });
+        record.rescaled = stored_workers.min(shape.workers)..record.folders().max(stored_workers).max(shape.workers);
         (record.shape, record.epoch, record.discards_copies) = (shape, record.epoch + 1, false);
         Ok(Self { path, record, _lock: lock })
     }

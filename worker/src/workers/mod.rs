@@ -66,6 +66,8 @@ struct Launch<'a> {
     queries: Vec<ViewQuery>,
     shape: Shape,
     copies: usize,
+    /// The workers of the directory's newest checkpoint, or of its last start if it has none.
+    stored_workers: usize,
     restore: Restore,
     /// The checkpoint directory, if the user has named none. It is removed unless the job starts.
     temporary: Option<TempDir>,
@@ -86,6 +88,14 @@ enum Outcome {
 pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize) -> Exit {
     let launched = Launch::check(console, file, arguments, workers).and_then(|mut launch| launch.run(arguments));
     launched.unwrap_or_else(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))
+}
+
+/// Records that the job has reached `checkpoint`, having started from `resumed`.
+fn note_checkpoint(directory: &mut Directory, checkpoint: u64, resumed: u64) -> Result<(), Diagnostic> {
+    if checkpoint > 0 {
+        directory.set_has_checkpoint()?;
+    }
+    if checkpoint > resumed { copies::end_rescale(directory) } else { Ok(()) }
 }
 
 impl<'a> Launch<'a> {
@@ -135,6 +145,8 @@ impl<'a> Launch<'a> {
         let has_all_rows =
             !is_remote(location) && arguments.restore.restore_from.is_none() && (own.is_none() || before.is_some());
         let shape = Shape { workers, cores, collects_results: !first.results.is_empty() && has_all_rows };
+        let started = before.as_ref().map_or(workers, |before| before.shape.workers);
+        let stored_workers = own.as_ref().map_or(started, |own| own.shape().workers);
         if let Some(before) = before.filter(|_| own.is_some()) {
             before.shape.check(&shape, working.path())?;
         }
@@ -150,7 +162,7 @@ impl<'a> Launch<'a> {
         let queries =
             arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
         let listen = Listen::decide(&arguments.serving, &plan, temporary.is_none().then(|| restore.directory()))?;
-        Ok(Self { console, file, given, plan, queries, shape, copies, restore, temporary, listen })
+        Ok(Self { console, file, given, plan, queries, shape, copies, stored_workers, restore, temporary, listen })
     }
 
     fn run(&mut self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
@@ -164,10 +176,11 @@ impl<'a> Launch<'a> {
             return Ok(Exit::Success);
         }
         let signals = run::listen();
-        copies::remove_unusable(self.restore.directory(), self.shape.workers, self.copies)?;
-        let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape)?;
+        copies::remove_unwanted(self.restore.directory(), self.copies)?;
+        let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape, self.stored_workers)?;
         // A worker's folder without the record would count as damage.
         directory.write()?;
+        copies::forget_former_workers(&directory, self.stored_workers)?;
         directory.share_results(self.copies > 1)?;
         let options = run::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
         let target = self.restore.target(&self.plan, &options, Some(self.shape.workers))?;
@@ -303,9 +316,7 @@ impl<'a> Launch<'a> {
         let mut is_announced = false;
         loop {
             let notes = workers.poll(POLL_INTERVAL);
-            match notes
-                .and_then(|notes| if workers.checkpoint > 0 { directory.set_has_checkpoint() } else { Ok(()) }.map(|()| notes))
-            {
+            match notes.and_then(|notes| note_checkpoint(directory, workers.checkpoint, resumed).map(|()| notes)) {
                 Ok(notes) => notes.iter().for_each(|note| screen.say(console, note)),
                 Err(error) => return Outcome::Failed(error),
             }

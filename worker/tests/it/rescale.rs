@@ -185,6 +185,24 @@ fn a_refused_start_without_copies_keeps_those_that_the_job_has() {
 }
 
 #[test]
+fn a_rescale_keeps_the_copies_until_it_has_a_checkpoint() {
+    let (mut job, flags) = (Job::new(), |workers| format!("--workers {workers} --cores 1 --copies 2"));
+    job.run_and_kill(SUMS, &flags(3));
+    for (workers, lost) in [(2, "ck/worker-2"), (3, "ck/worker-1")] {
+        // No worker can open this sink, so the rescale has no checkpoint.
+        fs::rename(job.path("sums"), job.path("aside")).unwrap();
+        fs::write(job.path("sums"), "").unwrap();
+        assert!(!job.command(SUMS, &flags(workers)).status().unwrap().success());
+        let record: Value = serde_json::from_slice(&fs::read(job.path("ck/workers.json")).unwrap()).unwrap();
+        assert_eq!(record["shape"]["workers"], workers, "it was refused: {}", job.log());
+        fs::remove_file(job.path("sums")).unwrap();
+        fs::rename(job.path("aside"), job.path("sums")).unwrap();
+        fs::remove_dir_all(job.path(lost)).unwrap();
+        job.run_and_kill(SUMS, &flags(workers));
+    }
+}
+
+#[test]
 fn a_file_that_is_removed_under_a_running_job_is_replaced() {
     let mut job = Job::new();
     job.run_and_kill(SUMS, "--cores 1");

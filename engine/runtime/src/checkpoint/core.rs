@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tiderace_base::sync::lock;
 use tiderace_protocol::{CorePart, Ending};
 use tiderace_storage::{
-    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, FileName, Part, Shard,
+    CaptureKind, CapturedBlock, Checkpoint, CheckpointError, Checkpoints, Device, DeviceError, Part, Shard,
     open_checkpoint_device, read_checkpoint,
 };
 
@@ -145,14 +145,20 @@ fn restore_kept(
     checkpoints: &mut Checkpoints<impl Device>,
     (kept, vnodes): (&Share, u32),
     shard: &mut Shard,
+    warm: Option<&mut WarmCore>,
 ) -> Result<Vec<u32>> {
     let tables = checkpoints.load(kept.version).map_err(|e| tables_failed(folder, &e))?;
     if tables.vnode_count() != vnodes {
         return Err(damaged(folder, "", &format!("its tables have {} vnodes instead of {vnodes}", tables.vnode_count())));
     }
     let (has_vnode, mut has_record) = (|vnode| kept.has_vnode(vnode, vnodes), kept.filter(false));
-    let restored = checkpoints.restore_some(&tables, shard, &has_vnode, &mut |table, key| has_record(table, None, key));
-    restored.map_err(|e| tables_failed(folder, &e))?;
+    if warm.is_some_and(|warm| warm.restore(folder, checkpoints, &tables, shard)) {
+        let is_dropped = Vec::from_iter((0..vnodes).map(|vnode| !has_vnode(vnode)));
+        shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
+    } else {
+        let restored = checkpoints.restore_some(&tables, shard, &has_vnode, &mut |table, key| has_record(table, None, key));
+        restored.map_err(|e| tables_failed(folder, &e))?;
+    }
     shard.go_on_from(kept.version);
     Ok((0..vnodes).filter(|vnode| !has_vnode(*vnode)).collect())
 }
@@ -206,13 +212,14 @@ impl CoreFolder {
         let mut version = found.as_ref().map_or(0, |(version, _)| *version);
         let vnodes = coordinator.max_parallelism.min(VNODES_MAX);
         let (mut is_base, mut dropped, mut restored) = (false, Vec::new(), None);
-        if found.is_none() || directory.staged().is_some() {
+        let kept = directory.moves().and_then(|moves| moves.cores.get(&core.0)?.kept.as_ref());
+        if found.is_none() || directory.staged().is_some() && kept.is_none() {
             warm.iter_mut().for_each(WarmCore::clear);
         }
         if let Some((_, mut note)) = found {
-            if let Some(moves) = directory.moves() {
-                if let Some(kept) = moves.cores.get(&core.0).and_then(|own| own.kept.as_ref()) {
-                    dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), shard)?;
+            if directory.moves().is_some() {
+                if let Some(kept) = kept {
+                    dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), shard, warm.as_mut())?;
                     (version, is_base) = (kept.version, true);
                 }
             } else if let Some(staged) = directory.staged() {
@@ -222,14 +229,9 @@ impl CoreFolder {
                 restore_tables(&folder, &mut staged, &tables, &mut note, shard)?;
             } else {
                 let tables = checkpoints.load(version).map_err(failed)?;
-                // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
-                let has_file =
-                    |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
-                let usable = warm.as_mut().filter(|_| tables.files().iter().all(has_file));
-                if usable.is_some_and(|warm| warm.restore(&mut checkpoints, &tables, shard)) {
+                if warm.as_mut().is_some_and(|warm| warm.restore(&folder, &mut checkpoints, &tables, shard)) {
                     complete_note(&folder, &tables, &mut note, shard.records())?;
                 } else {
-                    warm.iter_mut().for_each(WarmCore::clear);
                     restore_tables(&folder, &mut checkpoints, &tables, &mut note, shard)?;
                 }
                 is_base = tables.vnode_count() == vnodes;

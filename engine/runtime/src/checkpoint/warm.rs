@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tiderace_base::sync::lock;
-use tiderace_storage::{Checkpoint, Checkpoints, Device, LoadedShard, Shard, ShardOptions, read_checkpoint};
+use tiderace_storage::{Checkpoint, Checkpoints, Device, FileName, LoadedShard, Shard, ShardOptions, read_checkpoint};
 
 use super::savepoint::newest_on_volume;
 use super::tables_failed;
@@ -134,6 +134,11 @@ impl WarmState {
         }
     }
 
+    /// Frees all state that no core uses.
+    pub fn clear(&self) {
+        self.trim(&[], &[], 0);
+    }
+
     /// Takes what the last run has left of a core back to the newest checkpoint in `volume`, while others have yet to join.
     pub(crate) fn roll_back(&self, worker: usize, core: CoreId, volume: &Path) {
         let slot = self.slot(worker, core);
@@ -164,9 +169,18 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 }
 
 impl WarmCore {
-    /// Makes `shard` hold `tables` with the help of what was found. Returns false if they must be read whole.
-    pub(super) fn restore(&mut self, checkpoints: &mut Checkpoints<impl Device>, tables: &Checkpoint, shard: &mut Shard) -> bool {
-        let Some(loaded) = std::mem::take(&mut self.found).into_loaded(tables.version()) else {
+    /// Makes `shard` hold the `tables` in `folder` with the help of what was found. Returns false if they must be read whole.
+    pub(super) fn restore(
+        &mut self,
+        folder: &Path,
+        checkpoints: &mut Checkpoints<impl Device>,
+        tables: &Checkpoint,
+        shard: &mut Shard,
+    ) -> bool {
+        // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
+        let has_file = |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
+        let found = Some(std::mem::take(&mut self.found)).filter(|_| tables.files().iter().all(has_file));
+        let Some(loaded) = found.and_then(|found| found.into_loaded(tables.version())) else {
             // The state of other workers makes room for it.
             self.set_used_bytes(expected_bytes(tables));
             return false;

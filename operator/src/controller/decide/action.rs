@@ -130,8 +130,10 @@ pub enum StateAction {
     ServeRestore,
     /// Removes what `ServeRestore` created. It precedes the status, which records that it is done.
     EndRestore,
-    /// Writes the StatefulSet of the running epoch without its donors, and with what is left of its order.
-    SettleSet { seen: String },
+    /// Writes the StatefulSet of the running epoch with what is left of its order: without its donors, or with spare pods.
+    ScaleSet { seen: String, replicas: u32 },
+    /// Has pods that are stopped or spare go on in the deployed epoch.
+    RescalePods { pods: Vec<PodFacts> },
     /// Deletes the claim of a worker that the job no longer has, or whose volume is lost.
     DeleteClaim { name: String, uid: String },
     /// Removes the pod of a hosted worker from a lost node, which will never confirm its end.

@@ -179,6 +179,9 @@ impl Pass<'_> {
         if let Some(problem) = self.unavailable_worker() {
             return Some(problem.message);
         }
+        if let Some(what) = self.rescale_waits_for() {
+            return Some(what);
+        }
         let since = find(&self.before.conditions, "Reconciling").map_or(self.now, |since| since.last_transition_time.0);
         let waits = self.observed.change.snapshots.is_copying && self.is_serving() && self.now.duration_since(since) <= COPY_WAIT;
         waits.then(|| format!("the change waits up to {} s for a snapshot that is being copied", COPY_WAIT.as_secs()))

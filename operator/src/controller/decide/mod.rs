@@ -8,7 +8,7 @@
 //! ```
 //! An operation is written to the status before anything is done for it, and every step is repeated until its effect is seen. So
 //! an operator may die at any point: the next one reads the operation and continues it. A new deploy epoch begins only when no
-//! pod of another epoch is left. What a change does to the job's state is in [`consent`], [`order`] and [`resumed`].
+//! pod of another epoch is left, or all have stopped and go on [`in_place`]. What a change does to the job's state is in [`consent`], [`order`] and [`resumed`].
 
 mod action;
 mod conditions;
@@ -18,6 +18,7 @@ mod copies;
 mod facts;
 mod final_snapshot;
 mod finish;
+mod in_place;
 mod order;
 mod replies;
 mod rescale;
@@ -328,6 +329,9 @@ impl Pass<'_> {
         }
         if let Verdict::Valid { revision, .. } = verdict {
             if (*revision != deployed.revision || self.needs_new_order(verdict)) && !self.stays_finished() {
+                if self.prepare_rescale() {
+                    return self.watch_running(verdict, &deployed);
+                }
                 return self.begin_start(OperationKind::Upgrade, verdict, &self.change_text());
             }
             if deployed.suspended {
@@ -401,7 +405,7 @@ impl Pass<'_> {
         }
         let is_releasing = self.status.state.order.as_ref().is_some_and(|order| order.stage == OrderStage::Releasing);
         let is_right = self.observed.set.as_ref().is_some_and(|set| {
-            (set.replicas == pod_count(&self.status) || (is_releasing && set.replicas > self.count()))
+            (set.replicas == pod_count(&self.status) || (is_releasing && set.replicas > self.count()) || self.has_spare_pods(set))
                 && set.epoch == deployed.epoch
                 && set.revision == deployed.revision
                 && !set.is_deleting
@@ -413,6 +417,7 @@ impl Pass<'_> {
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
+        self.release_spare_pods();
         self.replace_failed_pods();
         if !self.is_growing() && self.has_small_template() {
             self.begin(OperationKind::ResizeVolumes, Step::RecreatingStatefulSet, "spec.storage.size increased");

@@ -13,7 +13,7 @@ use tiderace_crds::v1alpha1::{
 use super::consent::IN_USE_CODE;
 use super::rescale::image_of_return;
 use super::verdict::Verdict;
-use super::{Job, Pass, worker_count};
+use super::{Job, Pass, Replies, worker_count};
 use crate::controller::render::names;
 use crate::snapshots::{RestoreFacts, SnapshotFacts};
 
@@ -31,6 +31,10 @@ pub struct ChangeFacts {
     pub(crate) template_order: Option<StartOrder>,
     /// Whether the volumes that the job no longer needs may hold files that it wrote.
     pub(crate) may_hold_output: bool,
+    /// Whether the manifest differs from the deployed revision only in its size.
+    pub(crate) is_rescale: bool,
+    /// During a rescale in place, the replies of the pods that only hand over their state.
+    pub(crate) donors: Replies,
 }
 
 /// The mode that applies. The operator's default leaves out jobs that cannot keep state.

@@ -10,14 +10,14 @@ use tiderace_crds::v1alpha1::{
 
 use super::resumed::shortened;
 use super::verdict::Verdict;
-use super::{Action, Event, Pass, Target, after, wants_restore};
+use super::{Action, Event, Pass, Reason, Target, after, wants_restore};
 use crate::controller::autoscale::history::{self, Setback};
 use crate::controller::autoscale::{Policy, Why, chosen_size, step};
 use crate::controller::render::START_ORDER_VERSION;
 
 /// A rescale is given up after this many failures of its workers.
 const FAILURES_MAX: u32 = 3;
-/// How long the job stays down for pods without room, unless the cluster adds nodes.
+/// How long a rescale waits for pods without room, unless the cluster adds nodes.
 const ROOM_WAIT: SignedDuration = SignedDuration::from_secs(60);
 /// A rescale may take this many times as long as the last one, even if the progress deadline is shorter.
 const PAUSES_MAX: i64 = 3;
@@ -131,7 +131,8 @@ impl Pass<'_> {
         }
         let limit = self.progress_limit();
         let is_late = self.now >= after(rescale.at.0, limit.into());
-        match (verdict, &self.observed.failure) {
+        let has_waited = self.rescale_waits_for().is_some() && self.now.duration_since(rescale.at.0) > ROOM_WAIT;
+        match (verdict, self.observed.failure.as_ref().or(self.lack_of_room().filter(|_| has_waited))) {
             (Verdict::Refused(problem), _) => Some(Setback::Impossible(shortened(&problem.message))),
             (Verdict::Missing(problem), _) | (_, Some(problem)) => Some(Setback::Blocked(shortened(&problem.message))),
             (Verdict::Pending(Some(problem)), _) if is_late => Some(Setback::Blocked(shortened(&problem.message))),
@@ -154,16 +155,19 @@ impl Pass<'_> {
         let started_at = rescale.started_at.as_ref().filter(|_| rescale.pause_seconds.is_none() && !self.is_at(rescale.to))?;
         let starting = self.status.operation.as_ref().filter(|operation| operation.step == Step::Starting);
         let has_waited = starting.is_some_and(|operation| self.in_step_for(operation) > ROOM_WAIT);
-        let mut problems = self.observed.pods.iter().filter_map(|pod| pod.problem.as_ref());
-        let no_room = problems.find(|problem| match problem.reason {
-            "PodUnschedulable" => !self.observed.autoscale.has_node_autoscaler,
-            reason => matches!(reason, "PodRefused" | "QuotaExceeded"),
-        });
-        if let Some(problem) = no_room.filter(|_| has_waited) {
+        if let Some(problem) = self.lack_of_room().filter(|_| has_waited) {
             return Some(problem.message.clone());
         }
         let limit = i64::from(self.progress_limit()).max(i64::from(last_pause_seconds.unwrap_or(0)) * PAUSES_MAX);
         (self.now >= after(started_at.0, limit)).then(|| format!("no rows flowed within {limit} s: {}", self.cause()))
+    }
+
+    /// Why a pod finds no place that will appear by itself.
+    fn lack_of_room(&self) -> Option<&Reason> {
+        self.observed.pods.iter().filter_map(|pod| pod.problem.as_ref()).find(|problem| match problem.reason {
+            "PodUnschedulable" => !self.observed.autoscale.has_node_autoscaler,
+            reason => matches!(reason, "PodRefused" | "QuotaExceeded"),
+        })
     }
 
     /// Whether rows flow on this many workers of the newest epoch.

@@ -33,11 +33,11 @@ fn time_of(ms: i64) -> Option<Time> {
 }
 
 impl Pass<'_> {
-    fn order_at(&self, stage: OrderStage) -> Option<&Order> {
+    pub(super) fn order_at(&self, stage: OrderStage) -> Option<&Order> {
         self.status.state.order.as_ref().filter(|order| order.stage == stage)
     }
 
-    fn set_stage(&mut self, stage: OrderStage) {
+    pub(super) fn set_stage(&mut self, stage: OrderStage) {
         if let Some(order) = &mut self.status.state.order {
             order.stage = stage;
         }
@@ -270,7 +270,7 @@ impl Pass<'_> {
         let set =
             observed.set.as_ref().filter(|set| is_up && set.epoch == deployed.epoch && set.replicas > 0 && !set.is_deleting);
         if let Some(set) = set.filter(|set| set.replicas > count || is_outdated) {
-            self.state_actions.push(StateAction::SettleSet { seen: set.resource_version.clone() });
+            self.state_actions.push(StateAction::ScaleSet { seen: set.resource_version.clone(), replicas: count });
             return self.requeue(REQUEUE_MS);
         }
         // Only workers that follow orders have taken the others' state over.

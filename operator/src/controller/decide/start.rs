@@ -34,8 +34,9 @@ impl Pass<'_> {
             return self.requeue(REQUEUE_MS);
         }
         self.note_replacement();
-        let replaced = self.replaced_order();
+        let (replaced, in_place) = (self.replaced_order(), self.keeps_pods(image));
         self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
+        self.status.operation.iter_mut().for_each(|operation| operation.in_place = in_place);
         // A resumed job keeps its template version; a changed one gets the newest.
         let version = match (&self.status.deployed, kind) {
             (Some(deployed), OperationKind::Resume) => deployed.renderer_version,
@@ -151,8 +152,9 @@ impl Pass<'_> {
         let (Some(revision), Some(image)) = (operation.target_revision.clone(), operation.image.clone()) else {
             return self.done();
         };
-        if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch) {
-            // Two epochs must never coexist: remove the remains of the other one first.
+        let has_stopped = |pod: &PodFacts| operation.in_place && pod.epoch == operation.from_epoch;
+        if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch && !has_stopped(pod)) {
+            // Two epochs must never run at once: remove the remains of the other one first.
             self.step(Step::Stopping);
             return self.requeue(0);
         }
@@ -177,6 +179,9 @@ impl Pass<'_> {
                 && !set.is_deleting
                 && !set.is_changed
         });
+        if operation.in_place && set.is_none_or(|set| !set.is_deleting) {
+            self.rescale_pods(operation);
+        }
         if !is_right {
             if set.is_none_or(|set| !set.is_deleting) {
                 self.actions.push(Action::ApplySet {
@@ -195,7 +200,9 @@ impl Pass<'_> {
         }
         let pod = self.pod().cloned();
         let has_finished = matches!(&self.observed.worker, Worker::Status(reported) if reported.epoch == operation.to_epoch && reported.state == WorkerState::Finished);
-        if has_finished || self.is_serving() {
+        // A pod that has stayed may still be ready from the old epoch.
+        let runs = !operation.in_place || self.reply(0).is_some_and(|reply| reply.state == WorkerState::Running);
+        if has_finished || self.is_serving() && (runs || self.has_several()) {
             return self.started(operation);
         }
         self.await_start(operation, pod.as_ref(), verdict);
@@ -232,7 +239,11 @@ impl Pass<'_> {
         deployed.started_at = started_at;
         self.status.deployed = Some(deployed);
         self.note_count();
-        self.status.workers.members.clear();
+        if operation.in_place {
+            self.carry_over_members();
+        } else {
+            self.status.workers.members.clear();
+        }
         self.status.rows = None;
         self.status.lag = None;
     }

@@ -10,6 +10,11 @@ use super::{
     has_checkpoint, starts_workers,
 };
 
+/// How often workers that keep their pods are asked at first whether they have stopped, in milliseconds. It adds to their pause.
+const IN_PLACE_RECHECK_MS: u64 = 50;
+/// For how long they are asked that often.
+const QUICK_STOP: SignedDuration = SignedDuration::from_secs(3);
+
 impl Pass<'_> {
     /// The step Draining: the worker flushes the rows it has read to the sinks, within a time limit.
     pub(super) fn drain(&mut self, operation: &Operation, verdict: &Verdict) {
@@ -17,11 +22,12 @@ impl Pass<'_> {
         if self.is_drained(operation, limit) {
             self.report_unsent(self.job.spec.has_durable_storage());
             self.report_incomplete_stop(operation);
-            self.step(Step::Stopping);
+            self.step(if operation.in_place && self.have_all_stopped(operation) { Step::Starting } else { Step::Stopping });
             let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
-            return self.stop(&operation, verdict);
+            return self.take_step(&operation, verdict);
         }
-        self.requeue(RECHECK_MS);
+        let is_early = self.in_step_for(operation) < QUICK_STOP;
+        self.requeue(if operation.in_place && is_early { IN_PLACE_RECHECK_MS } else { RECHECK_MS });
     }
 
     /// How the workers are stopped. A change that is taken back must not write a checkpoint now: the revision before it then
@@ -79,6 +85,7 @@ impl Pass<'_> {
 
     /// The step Stopping: waits until no pod is left.
     pub(super) fn stop(&mut self, operation: &Operation, verdict: &Verdict) {
+        self.status.operation.iter_mut().for_each(|operation| operation.in_place = false);
         self.scale_down();
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
         if !is_down || !self.observed.pods.is_empty() {

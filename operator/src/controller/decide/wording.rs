@@ -109,7 +109,7 @@ impl Pass<'_> {
             let reason = reason.unwrap_or("RestartsExhausted");
             return Some(Reason::new(reason, outcome.message.clone()));
         }
-        if let Some(problem) = self.change_problem() {
+        if let Some(problem) = self.change_problem().or_else(|| self.spare_pod_problem()) {
             return Some(problem);
         }
         if self.status.outcome.is_none()

@@ -1,6 +1,7 @@
 //! Executes a decision: the status first, then each action in order. Any failure ends the pass; the next one decides again.
 
 pub mod apply;
+mod in_place;
 mod second_owner;
 mod slots;
 
@@ -173,7 +174,7 @@ impl Context {
                 let scale = Scale { epoch: *epoch, replicas: *replicas, claim_size, renderer_version: *renderer_version };
                 self.apply_set(job, observation, status, (revision, image), scale, seen.as_deref()).await?;
                 self.add_second_owner(job).await?;
-                self.forget_old_revisions(job, status).await
+                self.forget_old_revisions(job, status, &observation.mounted).await
             }
             Action::HoldSet { seen } => self.hold_set(job, seen, true).await.map(drop),
             Action::ScaleDown { seen } => {

@@ -77,6 +77,8 @@ pub struct Observation {
     pub(crate) targets: Vec<client::Target>,
     /// What `spec.serving` needs written.
     pub(crate) serving: ServingChanges,
+    /// The ConfigMaps that the pods need. One that has followed a rescale mounts an earlier revision.
+    pub(crate) mounted: Vec<String>,
 }
 
 impl std::fmt::Debug for Observation {
@@ -174,8 +176,8 @@ impl Context {
         {
             target = Target::Missing(problem);
         }
-        let image = job.spec.image.as_ref().or(image_of_rescale(job, status, statements.as_deref()));
-        let image = image.unwrap_or(&self.options.default_image).clone();
+        let kept_image = image_of_rescale(job, status, statements.as_deref());
+        let image = job.spec.image.as_ref().or(kept_image).unwrap_or(&self.options.default_image).clone();
         let mut warnings = self.cache.passes.warnings(&job.uid);
         if let (Target::Revision(revision), Some(text)) = (&target, &statements) {
             let input = self.render_input(job, &job.spec, text, revision, &image);
@@ -214,11 +216,15 @@ impl Context {
                 .and_then(|digest| references::refresh_roles(&names::serving_pod(&job.name, status), &own, digest)),
         );
         foreign = both(both(foreign, foreign_secret), serving.foreign.take());
-        let queried = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
+        let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
+        let mut queried =
+            self.query_workers(job, status, &facts, if is_in_place { all } else { count }, secrets.0.as_ref()).await;
+        let donors = queried.replies.split_off(&count);
+        queried.targets.retain(|ordinal, _| *ordinal < count);
         for (pod, facts) in own.iter().zip(&mut facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
             // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
-            let reply = names::ordinal(&job.name, &pod.name_any()).and_then(|ordinal| queried.replies.get(&ordinal));
-            facts.is_ready &= reply.is_some_and(Result::is_ok);
+            let ordinal = names::ordinal(&job.name, &pod.name_any()).unwrap_or_default();
+            facts.is_ready &= ordinal >= count || queried.replies.get(&ordinal).is_some_and(Result::is_ok);
         }
         let reported = combine(&queried.replies, count);
         let unsent_rows = self.unsent_rows(job, &facts, reported.as_ref()).await;
@@ -297,7 +303,8 @@ impl Context {
             token: self.leadership.token(),
         };
         self.find_lost_nodes(job, status, &mut observed).await;
-        observed.change = self.observe_change(job, status, &observed, template_order).await?;
+        let change = self.observe_change(job, status, &observed, template_order).await?;
+        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), donors, ..change };
         Ok(Observation {
             observed,
             has_orphans,
@@ -311,6 +318,7 @@ impl Context {
             relabels,
             targets: queried.targets.into_values().collect(),
             serving,
+            mounted: own.iter().flat_map(|pod| pod_facts::mounted_config_maps(pod)).collect(),
         })
     }
 

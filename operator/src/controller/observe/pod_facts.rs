@@ -51,6 +51,15 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
     }
 }
 
+/// The names of the ConfigMaps in a pod's volumes.
+pub(super) fn mounted_config_maps(pod: &Pod) -> impl Iterator<Item = String> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).flat_map(|volume| {
+        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        let projected = sources.filter_map(|source| Some(source.config_map.as_ref()?.name.clone()));
+        projected.chain(volume.config_map.as_ref().map(|map| map.name.clone()))
+    })
+}
+
 /// Whether the worker is ready, and only a sidecar or a readiness gate keeps its pod from being so. On a lost node the
 /// containers keep their last status, but the pod's condition has no such reason.
 pub(super) fn is_only_worker_ready(pod: &Pod) -> bool {

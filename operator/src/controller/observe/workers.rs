@@ -41,6 +41,13 @@ fn address(pod: &PodFacts) -> Option<IpAddr> {
 }
 
 impl Context {
+    /// How to call a pod's worker; `None` if it has no address, or the job no certificates.
+    pub(crate) fn target_of(&self, job: &Job, pod: &PodFacts, ca: Option<&Contents>) -> Option<Target> {
+        let identity = Arc::new(certificates::client_identity(ca?)?.for_job(&job.uid));
+        let server_name = names::server_name(&job.name, &job.namespace);
+        Some(Target { address: address(pod)?, server_name, identity, token: self.leadership.token() })
+    }
+
     /// Calls the first `count` workers concurrently.
     pub(crate) async fn query_workers(
         &self,
@@ -51,18 +58,14 @@ impl Context {
         ca: Option<&Contents>,
     ) -> Queried {
         let mut queried = Queried::default();
-        let identity = ca.and_then(certificates::client_identity).map(|identity| Arc::new(identity.for_job(&job.uid)));
         for ordinal in 0..count {
             let own = pods.iter().filter(|pod| pod.is_running && names::ordinal(&job.name, &pod.name) == Some(ordinal));
-            let Some(address) = own.max_by_key(|pod| (pod.epoch == status.epoch, !pod.is_deleting)).and_then(address) else {
-                continue;
-            };
-            let Some(identity) = identity.clone() else {
-                queried.replies.insert(ordinal, Err("the job's certificates are missing".to_owned()));
-                continue;
-            };
-            let server_name = names::server_name(&job.name, &job.namespace);
-            queried.targets.insert(ordinal, Target { address, server_name, identity, token: self.leadership.token() });
+            let pod = own.max_by_key(|pod| (pod.epoch == status.epoch, !pod.is_deleting));
+            match pod.filter(|pod| address(pod).is_some()).map(|pod| self.target_of(job, pod, ca)) {
+                Some(Some(target)) => drop(queried.targets.insert(ordinal, target)),
+                Some(None) => drop(queried.replies.insert(ordinal, Err("the job's certificates are missing".to_owned()))),
+                None => {}
+            }
         }
         let calls: Vec<_> = queried.targets.values().map(|target| self.worker_api().status(target)).collect();
         let replies = Permits::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));

@@ -32,13 +32,16 @@ use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
 /// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
-pub const RENDERER_VERSION: u32 = 4;
+pub const RENDERER_VERSION: u32 = 5;
 
 /// The first version whose pods mount the checkpoint marker.
 pub(crate) const CHECKPOINT_MARKER_VERSION: u32 = 3;
 
 /// The first version whose pods are given a [`StartOrder`].
 pub(crate) const START_ORDER_VERSION: u32 = 4;
+
+/// The first version whose pods of several workers can follow a rescale.
+pub(crate) const IN_PLACE_VERSION: u32 = 5;
 
 /// Label with the job's name on the pods that copy its snapshots.
 const SNAPSHOT_OF_LABEL: &str = "tiderace.dev/snapshot-of";
@@ -537,6 +540,13 @@ mod tests {
             .stateful_set_for(Scale { renderer_version: 3, ..scale() }, start);
         let text = serde_saphyr::to_string(&third["spec"]["template"]).unwrap();
         assert_eq!(text, include_str!("../../../tests/golden/pod_of_version_3.yaml"));
+        // The next version adds a variable for several workers, and changes nothing else.
+        let mut several = full.clone();
+        several.replicas = 3;
+        let mut fifth = template(plan(&several), 5);
+        let variables = fifth["spec"]["containers"][0]["env"].as_array_mut().unwrap();
+        assert_eq!(variables.extract_if(.., |variable| variable["name"] == "TIDERACE_RESCALE").count(), 1);
+        assert_eq!((template(plan(&several), 4), template(plan(&full), 4)), (fifth, template(plan(&full), 5)));
     }
 
     fn named<'a>(list: &'a Value, name: &str) -> &'a Value {

@@ -29,6 +29,8 @@ pub const RESTARTED_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
 pub const ENDED_GATE: &str = "tiderace.dev/ended";
 /// Annotation with the revision, on the StatefulSet and its pods.
 pub const REVISION_ANNOTATION: &str = "tiderace.dev/revision";
+/// Annotation of a pod with the last rescale that its worker was told to follow.
+pub(crate) const RESCALE_ANNOTATION: &str = "tiderace.dev/rescale";
 /// Annotation with the hash of what was rendered, on everything that is applied.
 pub const RENDERED_ANNOTATION: &str = "tiderace.dev/rendered";
 /// Annotation with the names of the labels that an object inherits from its job, separated by commas.

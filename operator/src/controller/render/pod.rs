@@ -4,7 +4,7 @@
 //! gives it cores of its own.
 
 use serde_json::{Value, json};
-use tiderace_crds::admin::v1::StartOrder;
+use tiderace_crds::admin::v1::{RESCALE_VARIABLE, StartOrder};
 use tiderace_crds::admin::{
     ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, NODE_VARIABLE,
     OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY,
@@ -13,7 +13,7 @@ use tiderace_crds::admin::{
 use tiderace_crds::v1alpha1::StreamingJobSpec;
 
 use super::merge::merge;
-use super::{CHECKPOINT_MARKER_VERSION, START_ORDER_VERSION, Start, TemplateInput, job_files};
+use super::{CHECKPOINT_MARKER_VERSION, IN_PLACE_VERSION, START_ORDER_VERSION, Start, TemplateInput, job_files};
 use crate::controller::render::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
 
 /// The minimum drain time on SIGTERM, in seconds. From version 2 on the worker gets `deletion.timeoutSeconds`, because foreground
@@ -257,6 +257,10 @@ fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
     container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers]);
     push(&mut container["env"], field(POD_NAME_VARIABLE, "metadata.name"));
     push(&mut container["env"], field(POD_IP_VARIABLE, "status.podIP"));
+    if version >= IN_PLACE_VERSION {
+        // The kubelet reads the annotation anew for each start of the container.
+        push(&mut container["env"], field(RESCALE_VARIABLE, &format!("metadata.annotations['{}']", names::RESCALE_ANNOTATION)));
+    }
     push(&mut container["ports"], json!({"name": "peer", "containerPort": peer_port, "protocol": "TCP"}));
     let mut inbound_ports = format!("{HEALTH_PORT},{ADMIN_PORT},{peer_port}");
     // Workers that are given an order fetch checkpoint files from each other's admin API.
@@ -492,7 +496,9 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
             }
             let variables = item["env"].as_array().cloned().unwrap_or_default();
             let is_given = |name: &str| variables.iter().any(|variable| variable["name"] == name);
-            if let Some(name) = [EPOCH_VARIABLE, JOB_UID_VARIABLE, START_VARIABLE].into_iter().find(|name| is_given(name)) {
+            if let Some(name) =
+                [EPOCH_VARIABLE, JOB_UID_VARIABLE, START_VARIABLE, RESCALE_VARIABLE].into_iter().find(|name| is_given(name))
+            {
                 return refuse(&format!("the variable {name}"));
             }
         }

@@ -311,11 +311,16 @@ impl Shard {
         vnodes: std::ops::Range<u32>,
         has_ordered: impl Fn(TableId, &[u8]) -> bool,
     ) -> u64 {
-        let mut count = 0;
-        for table in self.point.values_mut() {
-            let before = table.len();
-            table.remove_by_hash(|hash| vnodes.contains(&crate::checkpoint::vnode_of(hash, vnode_count)));
-            count += (before - table.len()) as u64;
+        let (before, removed) = (self.records(), Vec::from_iter((0..vnode_count).map(|vnode| vnodes.contains(&vnode))));
+        self.remove_chosen(&removed, &mut |table, key| has_ordered(table, key));
+        before - self.records()
+    }
+
+    /// Like [`remove_vnodes`](Self::remove_vnodes), for any set of vnodes: `is_removed` has an element for each vnode.
+    pub fn remove_chosen(&mut self, is_removed: &[bool], has_ordered: &mut dyn FnMut(TableId, &[u8]) -> bool) {
+        if is_removed.contains(&true) {
+            let vnode_of = |hash| crate::checkpoint::vnode_of(hash, is_removed.len() as u32) as usize;
+            self.point.values_mut().for_each(|table| table.remove_by_hash(|hash| is_removed[vnode_of(hash)]));
         }
         for (id, table) in &mut self.ordered {
             let mut gone = Vec::new();
@@ -324,11 +329,8 @@ impl Shard {
                     gone.push(key.to_vec());
                 }
             });
-            for key in gone {
-                count += u64::from(table.remove(&key));
-            }
+            gone.iter().for_each(|key| _ = table.remove(key));
         }
-        count
     }
 
     /// The number of records in all tables.

@@ -6,19 +6,20 @@ pub(super) mod retry;
 mod serving;
 mod status;
 pub(super) mod tally;
+mod threads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiderace_crds::admin::v1::{StartSource, StartedFrom, StatusReply};
+use tiderace_crds::admin::v1::{RescaleRequest, StartSource, StartedFrom, StatusReply};
 use tiderace_crds::admin::{DropSlotsReply, Problem, StopMode, WorkerState};
 use tiderace_engine::connect::{Secrets, SinkRef, Slot, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::operators::{PORT_LATE, PORT_REJECTED};
 use tiderace_engine::runtime::graph::Graph;
-use tiderace_engine::runtime::{Job, NodeKind, QueueUse, SilentSource};
+use tiderace_engine::runtime::{Job, NodeKind, QueueUse, SilentSource, WarmState};
 use tiderace_engine::sync::lock;
 use tiderace_runner::group::{Group, Refusals};
 use tiderace_runner::{Stop, StopSignal};
@@ -29,6 +30,7 @@ pub(super) use self::reporter::{Reporter, TakenOver};
 use self::retry::Retry;
 pub(crate) use self::status::watermark_us;
 use self::tally::{Load, Tally};
+use self::threads::Threads;
 use super::clients::Clients;
 use super::secrets::Hidden;
 use super::volume::exceptions::Exceptions;
@@ -40,6 +42,8 @@ use crate::job::slots::Slots;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a cancelled job to end before dropping its slots.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a rescale waits for the threads of the last deploy epoch.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The plan of a job.
 #[derive(Clone, Debug)]
@@ -106,10 +110,15 @@ pub(crate) struct Moment {
     pub exceptions_total: u64,
 }
 
-/// Shared by the threads of the process.
+/// Shared by the threads of one deploy epoch.
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(super) stop: StopSignal,
+    pub threads: Threads,
+    /// The process's, so it outlasts the epoch.
+    pub(super) warm: Arc<WarmState>,
+    /// Gets the request that ends the epoch; `None` if the pod can't follow one.
+    pub(super) rescale: Option<watch::Sender<Option<RescaleRequest>>>,
     job: String,
     /// The job's uid, where the operator gave one.
     uid: Option<String>,
@@ -171,10 +180,13 @@ pub(crate) fn now_ms() -> i64 {
 }
 
 impl Host {
-    /// Creates the host of a newly started process.
+    /// Creates the host of a deploy epoch.
     pub fn new(job: &str, epoch: u64) -> Self {
         Self {
             stop: StopSignal::default(),
+            threads: Threads::default(),
+            warm: Arc::default(),
+            rescale: None,
             job: job.to_owned(),
             uid: None,
             termination_log: None,
@@ -207,6 +219,11 @@ impl Host {
     /// Shares the secrets that the log redacts.
     pub fn with_hidden(self, hidden: Hidden) -> Self {
         Self { hidden, ..self }
+    }
+
+    /// Lets a rescale end the epoch, after which `warm` is still there.
+    pub fn with_rescales(self, warm: Arc<WarmState>) -> Self {
+        Self { warm, rescale: Some(watch::Sender::new(None)), ..self }
     }
 
     /// The job's uid, if the operator gave one.
@@ -286,7 +303,7 @@ impl Host {
         }
     }
 
-    /// Records that this pod only serves its volume to the others.
+    /// Records that this pod is not a worker: it serves its volume to the others, or waits for a rescale.
     pub fn set_donor(&self) {
         lock(&self.facts).is_donor = true;
     }
@@ -312,7 +329,7 @@ impl Host {
         self.epoch
     }
 
-    /// When the process started, Unix milliseconds.
+    /// When the process began this epoch, Unix milliseconds.
     pub fn started_ms(&self) -> i64 {
         self.started_ms
     }
@@ -334,12 +351,28 @@ impl Host {
 
     /// Closes the ports for clients, and leaves the Raft group. Blocks.
     pub fn leave(&self) {
-        if let Some(server) = self.server() {
-            server.close();
+        if let Some(clients) = self.clients() {
+            clients.close(self);
         }
         if let Some(group) = self.group() {
             group.leave();
         }
+    }
+
+    /// Ends all that would get in the way of the next deploy epoch in this process. Blocks.
+    pub fn end_epoch(&self) -> Result<(), Diagnostic> {
+        self.stop.request(Stop::Abort);
+        let stuck = self.threads.end(THREADS_TIMEOUT);
+        self.leave();
+        let last = self.tally().checkpoints.and_then(|checkpoints| checkpoints.last);
+        if last.is_some_and(|last| last.is_rewritten_by_rescale) {
+            // The rewrite needs the memory.
+            self.warm.clear();
+        }
+        stuck.map_or(Ok(()), |name| {
+            let message = format!("cannot rescale in this process, as its thread `{name}` does not stop");
+            Err(Diagnostic::new(Code::RunInterrupted, message).hint("the rescale goes on when this worker is restarted"))
+        })
     }
 
     /// The job's current state.

@@ -65,7 +65,7 @@ impl Events for TakenOver {
 impl Drop for TakenOver {
     fn drop(&mut self) {
         if let Some(clients) = self.host.clients().filter(|_| self.ordinal == 0 && !self.has_finished) {
-            clients.hand_back(&self.host);
+            clients.close(&self.host);
         }
     }
 }

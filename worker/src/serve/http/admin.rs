@@ -11,7 +11,7 @@ use axum::middleware;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use tiderace_crds::admin::v1::{PlanCheckRequest, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckRequest, RescaleRequest, StopRequest};
 use tiderace_crds::admin::{DropSlotsRequest, REQUEST_BYTES_MAX, VersionReply, WorkerState};
 use tiderace_engine::error::Code;
 use tokio::sync::Semaphore;
@@ -20,6 +20,7 @@ use super::answer::{self, Refusal};
 use super::listener::Caller;
 use crate::job::plan_check;
 use crate::serve::host::Host;
+use crate::serve::rescale::fault_of;
 
 /// How long a request may take, its body included.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
@@ -50,7 +51,7 @@ pub(crate) fn routes(host: Option<Arc<Host>>, more: Router, time_max: Duration) 
         .route("/openapi.json", get(|| async { ([("content-type", "application/json")], super::openapi::document_text()) }));
     if host.is_some() {
         router = router.route("/v1/status", get(status)).route("/v1/stop", post(stop)).route("/v1/exceptions", get(exceptions));
-        router = router.route("/v1/slots:drop", post(drop_slots));
+        router = router.route("/v1/slots:drop", post(drop_slots)).route("/v1/rescale", post(rescale));
     }
     let mut router = router.with_state(admin).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX)).merge(more);
     if let Some(host) = host {
@@ -129,6 +130,33 @@ async fn stop(
     }
     if !matches!(host.state(), WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed) {
         host.stop(Some(&order.operation_id), order.mode);
+    }
+    Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
+}
+
+async fn rescale(
+    State(admin): State<Admin>,
+    caller: Option<Extension<Caller>>,
+    RawQuery(query): RawQuery,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Refusal> {
+    if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
+        return Err(Refusal::not_the_operator());
+    }
+    let (request, host): (RescaleRequest, _) = (answer::order(query.as_deref(), body)?, host(&admin)?);
+    if let Some(why) = fault_of(&request) {
+        return Err(Refusal::bad(format!("invalid rescale: {why}")));
+    }
+    if request.epoch < host.epoch() {
+        return Err(Refusal::epoch(request.epoch, host.epoch()));
+    }
+    if request.epoch > host.epoch() {
+        let conflict = |message: &str, hint| Refusal::new(StatusCode::CONFLICT, Code::BadRequest, message, hint);
+        let next = host.rescale.as_ref().ok_or_else(|| conflict("this pod cannot follow a rescale", "replace the pod"))?;
+        if host.state() != WorkerState::Stopped && !host.is_donor() {
+            return Err(conflict("this worker has not stopped", "call /v1/stop, and wait for the state Stopped"));
+        }
+        next.send_replace(Some(request));
     }
     Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
 }

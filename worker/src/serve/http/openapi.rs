@@ -7,7 +7,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotRequest};
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{
     DropSlotsReply, DropSlotsRequest, EPOCH_HEADER, ErrorReply, ExceptionsReply, JOB_UID_HEADER, TOKEN_HEADER, VersionReply,
 };
@@ -92,6 +92,23 @@ const CALLS: &[Call] = &[
             (400, "The request is invalid, or has a field or parameter that this worker does not support."),
             (403, "The client certificate lacks the DNS name `tiderace-operator`."),
             EPOCH_OR_STALE,
+        ],
+        planner: false,
+    },
+    Call {
+        method: "post",
+        path: "/v1/rescale",
+        doc: "Has a stopped worker, or a pod that is not a worker, go on in a later deploy epoch with another number of workers. \
+              Returns immediately; the status then has the new epoch. The process keeps its state in memory, and its counters begin \
+              at 0. Repeating the request has no effect. Put it into `TIDERACE_RESCALE` first, for a restart of the process.",
+        query: &[],
+        request: Some(schema::<RescaleRequest>),
+        success: 202,
+        reply: Some(schema::<StatusReply>),
+        refusals: &[
+            (400, "The request is invalid."),
+            (403, "The caller is not the operator."),
+            (409, "The worker has not stopped, lacks `canRescale` or is in a later epoch; or the fencing token is outdated."),
         ],
         planner: false,
     },

@@ -193,7 +193,9 @@ fn agree(job: &Context<'_>, starting: &Starting<'_>, transfer: &Transfer, place:
         Place::Folders(base) => {
             let (start, shape) = (job.start, job.shape);
             let uid = start.uid.as_deref().unwrap_or_default();
-            let id = hash_of(&[uid, &start.epoch.to_string(), &starting.order.id, &start.definition, &shape.to_string()]);
+            // Not the manifest's text: a pod that has followed a rescale has that of another size.
+            let (epoch, config) = (start.epoch.to_string(), format!("{:?}", job.file.config));
+            let id = hash_of(&[uid, &epoch, &starting.order.id, &job.file.sql, &config, &shape.to_string()]);
             transfer.agree(base, &id, decide)?
         }
     };

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{StartOrder, StatePolicy};
 
 use super::{Client, PATIENCE, Served, holds, send, until};
-use crate::workers::copies;
 use crate::workers::failover::{self, ON_S3};
 use crate::workers::pods::{HTTPS_PORT, Pods, SQL_PORT};
+use crate::workers::{copies, in_place};
 use crate::{root, tiderace_with};
 
 const SHOP: &str = include_str!("../../../../examples/shop.sql");
@@ -284,6 +284,19 @@ fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
         let status: Value = serde_json::from_str(&job.https(WRITER, STATUS, "").1).unwrap();
         holds((0..2).all(|worker| status["job"]["workers"][worker]["raft"].is_object()), status)
     });
+}
+
+#[test]
+fn a_process_serves_its_clients_again_after_a_rescale() {
+    let mut pods = Pods::new(3);
+    in_place::annotate(&mut pods, "");
+    let mut job = Deployed::start(pods, &format!("SET 'checkpoint.interval' = '1 s'; {SHOP}"));
+    job.send_order();
+    for (workers, expected) in [(2, "ann|2|25.00"), (3, "ann|3|37.50")] {
+        in_place::rescale(&mut job.pods, workers);
+        job.send_order();
+        job.await_totals(READER, expected);
+    }
 }
 
 #[test]

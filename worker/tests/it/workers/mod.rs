@@ -5,6 +5,7 @@ pub(crate) mod failover;
 mod hints;
 #[cfg(feature = "kafka")]
 mod hybrid;
+pub(crate) mod in_place;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "full")]
