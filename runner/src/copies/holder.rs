@@ -455,7 +455,8 @@ impl State {
     /// Goes on without a standby. That counts once it is [recorded](Holder::record).
     pub fn remove(&mut self, worker: usize, seat: usize, reason: &str) {
         if self.standbys.remove(&worker).is_some() {
-            tracing::warn!("worker {worker} no longer has a current copy of the state of worker {seat}: {reason}");
+            let whose = if worker == seat { "its own state".to_owned() } else { format!("the state of worker {seat}") };
+            tracing::warn!("worker {worker} no longer has a current copy of {whose}: {reason}");
             self.is_recorded = false;
         }
     }

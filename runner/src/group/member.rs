@@ -191,6 +191,18 @@ impl<'a> LeaseHolder<'a> {
         Ok(None)
     }
 
+    /// A process that wakes up may meet its successor at a server before it hears from the other workers that it has one.
+    fn await_lost_lease(&self, error: &Diagnostic, stop: &StopSignal) {
+        let (group, ordinal) = (self.member.group, self.ordinal);
+        let is_open = || group.leases().of(ordinal) == self.joined_with.of(ordinal) && !stop.is_requested();
+        // Counted, as the clock goes on while a process is paused.
+        let polls = group.takeover_time().as_millis() / IDLE_POLL_INTERVAL.as_millis();
+        if matches!(error.code, Code::SinkFenced | Code::CommitMismatch | Code::ChangesGone) && polls > 0 && is_open() {
+            tracing::info!("waiting to hear whether another process runs worker {ordinal}: {}", error.message);
+            (0..polls).take_while(|_| is_open()).for_each(|_| thread::sleep(IDLE_POLL_INTERVAL));
+        }
+    }
+
     /// With copies, waits until this process has the seat's files. Returns false if its leases have changed first.
     fn claim_files(&mut self, lease: (u64, u64), stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
         let (group, events) = (self.member.group, RefCell::new(events));
@@ -252,6 +264,9 @@ impl Membership for LeaseHolder<'_> {
         let end = group.end_of(job, || stop.is_requested());
         if !group.has_failover() {
             return end;
+        }
+        if let RunEnd::Failed(error) = &end {
+            self.await_lost_lease(error, stop);
         }
         let now = group.leases();
         let is_held = now.of(ordinal) == before.of(ordinal);

@@ -68,6 +68,17 @@ struct Probe {
     asked: Option<Duration>,
 }
 
+/// Runs statements; returns the server's message if it refuses one.
+pub fn refusal(connection: &mut Connection, work: impl FnOnce(&mut Connection) -> PgResult<()>) -> PgResult<Option<String>> {
+    match work(connection) {
+        Err(Fault::Refused { state, message }) if !state.is_empty() => {
+            connection.until(b'Z')?;
+            connection.execute("ROLLBACK").map(|()| Some(message))
+        }
+        other => other.map(|()| None),
+    }
+}
+
 /// The statements that apply all settings; `scope` is `LOCAL` or `SESSION`.
 fn settings(server: &Server, scope: &str) -> String {
     let given = server.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));

@@ -9,7 +9,7 @@ use super::failover::{await_all_at_home, await_takeover, lose_with_volume, order
 use super::pods::Pods;
 use super::{JoinJob, holds, until};
 
-fn pods_with_copies(workers: usize) -> Pods {
+pub(super) fn pods_with_copies(workers: usize) -> Pods {
     let mut pods = Pods::new(workers);
     pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
     order(&mut pods, json!({"id": "first", "hasVolume": true}));

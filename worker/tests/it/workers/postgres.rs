@@ -1,4 +1,4 @@
-//! `postgres-cdc` → `jdbc` on two real processes, written and read by `psql`.
+//! `postgres-cdc` → `jdbc` on real processes, written and read by `psql`.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use super::copies::{await_copies, pods_with_copies};
+use super::failover::{await_all_at_home, await_takeover};
 use super::{FAST_CHECKPOINTS, holds, next_port_slot, signal, until};
 
 pub(crate) struct Server {
@@ -121,4 +123,48 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
     assert!(transfers.status.success(), "{transfers:?}");
     let expected = sql("SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1 ORDER BY 1");
     until("the final totals", || holds(sql("TABLE total ORDER BY id") == expected, notes()));
+}
+
+#[test]
+fn a_paused_worker_neither_keeps_the_slot_nor_fails_when_it_wakes_up_fenced() {
+    let (server, mut pods) = (Server::start(), pods_with_copies(3));
+    let (sql, port) = (|sql: &str| server.run("sql", sql), server.port);
+    sql(
+        "CREATE TABLE a (id serial PRIMARY KEY); ALTER TABLE a REPLICA IDENTITY FULL; CREATE TABLE b (id int PRIMARY KEY, n bigint)",
+    );
+    let login = "'username' = 'tiderace', 'password' = 'tiderace'";
+    pods.set_job(&format!(
+        "{FAST_CHECKPOINTS}
+         CREATE TABLE a (id INT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}', {login},
+           'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = 'a', 'slot.name' = 'a');
+         CREATE TABLE b (id INT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'jdbc', {login}, 'table-name' = 'b',
+           'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace', 'sink.delivery-guarantee' = 'at-least-once');
+         INSERT INTO b SELECT id % 1, count(*) FROM a GROUP BY id % 1;"
+    ));
+    pods.start_all();
+    let add_row = || {
+        let count = sql("INSERT INTO a DEFAULT VALUES; SELECT count(*) FROM a");
+        until("the new count", || holds(sql("SELECT n FROM b") == count.lines().last().unwrap(), &count));
+    };
+    add_row();
+    await_all_at_home(&pods);
+    await_copies(&pods, 0);
+
+    pods.signal(0, Signal::STOP);
+    await_takeover(&pods, 0);
+    add_row();
+    assert!(!server.run("log", "").contains("replication timeout"), "the job has waited for the server");
+    pods.signal(0, Signal::CONT);
+    await_all_at_home(&pods);
+    await_copies(&pods, 0);
+
+    // The only key's writer meets the fence first, and loses its lease afterwards.
+    sql("UPDATE tiderace_fences SET token = token + 1; INSERT INTO a DEFAULT VALUES");
+    let writer =
+        until("a write", || pods.all().find(|worker| pods.log(*worker).contains("a later run has taken over")).ok_or(()));
+    pods.signal(writer, Signal::STOP);
+    await_takeover(&pods, writer);
+    pods.signal(writer, Signal::CONT);
+    await_all_at_home(&pods);
+    add_row();
 }

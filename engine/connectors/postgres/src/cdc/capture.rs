@@ -16,7 +16,7 @@ use super::merge::{Merge, SENDER_TIMEOUT};
 use super::offset::{LogOffset, Offset, Phase, Table};
 use super::options::{Start, TAKE_OVER};
 use super::publication::{self, CREATED_HERE};
-use super::{definition, follow, resume, setup, slot, snapshot};
+use super::{definition, follow, resume, setup, slot, snapshot, zombie};
 use crate::catalog::{PADDED_TEXT, find};
 use crate::connection::{Connection, parsed};
 use crate::fault::{Fault, PgResult, Stop, TICK, pause};
@@ -294,6 +294,7 @@ impl Lane {
         setup::check_timeline(&mut stream, &offset.log, timeline)?;
         offset.log.timeline = timeline;
         setup::check_slot(&mut sql, &self.slot, offset.log.lsn)?;
+        zombie::evict(&mut stream, &self.slot, &self.run)?;
         resume::fit_tables(&mut sql, &feed, &mut offset.tables)?;
         resume::bind(&mut offset, feed.settings())?;
         if !self.is_temporary {

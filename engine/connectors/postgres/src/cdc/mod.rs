@@ -25,6 +25,7 @@ mod setup;
 mod slot;
 mod snapshot;
 mod spool;
+mod zombie;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};

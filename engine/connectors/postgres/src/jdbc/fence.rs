@@ -13,7 +13,7 @@ use tiderace_connect::connect::Generation;
 
 use super::FENCING;
 use super::ledger::BEGIN;
-use crate::connection::{Connection, literal};
+use crate::connection::{Connection, literal, refusal};
 use crate::fault::{Fault, PgResult, Stop, pause};
 
 const TABLE: &str = "tiderace_fences";
@@ -22,7 +22,7 @@ const COLUMNS: &str =
 /// The first half of the advisory lock's key.
 const LOCK_CLASS: &str = "hashtext('tiderace_fences')";
 /// Transactions of earlier runs are ended at this age. Behind a pooler, a younger one's process may soon serve another client.
-const EVICT_AFTER: &str = "1 s";
+pub const EVICT_AFTER: &str = "1 s";
 /// How long a start waits for transactions that it may not end.
 const EVICT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -150,15 +150,4 @@ pub fn create_once(connection: &mut Connection, table: &str, columns: &str) -> P
     connection.execute(&format!(
         "SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); CREATE TABLE IF NOT EXISTS {table} ({columns})"
     ))
-}
-
-/// Runs statements; returns the server's message if it refuses one.
-pub fn refusal(connection: &mut Connection, work: impl FnOnce(&mut Connection) -> PgResult<()>) -> PgResult<Option<String>> {
-    match work(connection) {
-        Err(Fault::Refused { state, message }) if !state.is_empty() => {
-            connection.until(b'Z')?;
-            connection.execute("ROLLBACK").map(|()| Some(message))
-        }
-        other => other.map(|()| None),
-    }
 }

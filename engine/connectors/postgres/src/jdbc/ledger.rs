@@ -1,14 +1,17 @@
 //! A sink's row in the commit table: the last checkpoint whose rows the database has, and the process that may add the next.
 
+use std::time::{Duration, Instant};
+
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::RunCheckpoints;
 use tiderace_connect::connect::outbox::Outbox;
 
+use super::fence::EVICT_AFTER;
 use super::ordered::Stages;
 use super::refusals::Refusals;
 use crate::catalog::full_name;
-use crate::connection::{Connection, literal, parsed};
-use crate::fault::{Fault, PgResult};
+use crate::connection::{Connection, literal, parsed, refusal};
+use crate::fault::{Fault, PgResult, TICK};
 use crate::server::Server;
 
 /// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
@@ -17,6 +20,8 @@ pub const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
 
 /// An owner's bits from this one up hold the run of a job with several workers.
 const RUN_SHIFT: u32 = 32;
+/// How long a start tries to end an earlier run's commit. It then waits for the lock, and says who holds it.
+const EVICT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Ledger {
     pub outbox: Outbox,
@@ -77,12 +82,40 @@ pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &s
     full_name(connection, &table)
 }
 
+/// Ends the commit of a process that is paused or cut off, which would hold its locks for ever. This run repeats it.
+pub fn evict(
+    connection: &mut Connection,
+    table: &str,
+    sink: &str,
+    checkpoints: &RunCheckpoints,
+    run: Option<u64>,
+) -> PgResult<()> {
+    let (job, sink, resumed, began) = (literal(&checkpoints.job), literal(sink), checkpoints.version, Instant::now());
+    let is_not_later = run.map_or_else(|| "true".to_owned(), |run| format!("owner >> {RUN_SHIFT} <= {run}"));
+    // A row's `xmax` names the transaction that has locked it.
+    let terminate = format!(
+        "SELECT CASE WHEN xact_start < now() - interval '{EVICT_AFTER}' THEN pg_terminate_backend(pid) END \
+         FROM {table} AS ledger JOIN pg_stat_activity ON backend_xid = ledger.xmax \
+         WHERE (job, sink) = ({job}, {sink}) AND checkpoint <= {resumed} AND {is_not_later} \
+           AND (usename, application_name) = (session_user, current_setting('application_name'))"
+    );
+    while began.elapsed() < EVICT_TIMEOUT {
+        let mut is_locked = false;
+        refusal(connection, |connection| connection.rows::<1>(&terminate).map(|rows| is_locked = !rows.is_empty()))?;
+        if !is_locked {
+            break;
+        }
+        std::thread::sleep(TICK);
+    }
+    Ok(())
+}
+
 fn mismatch(message: String) -> Fault {
     Diagnostic::new(Code::CommitMismatch, message).into()
 }
 
 impl Ledger {
-    /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits.
+    /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits, or end them.
     ///
     /// `run` is the number that several workers have agreed on; a lower run then gives up. Without one the last claim wins, as it does
     /// if the target [is new](tiderace_connect::connect::JobRun::is_new_target) to this volume.
@@ -98,6 +131,7 @@ impl Ledger {
         let (outbox, resumed) = (Outbox::open(&checkpoints.folder)?, checkpoints.version);
         let sent = outbox.sent()?.min(resumed);
         let mut this = Self { outbox, table: table.to_owned(), id: id.clone(), owner: 0, resumed };
+        evict(connection, table, sink, checkpoints, run.filter(|_| !is_new))?;
         // A dead-letter table may be added to a job that has checkpoints.
         if sent == 0 || is_new {
             connection.execute(&format!("INSERT INTO {table} VALUES ({id}, {sent}, 0) ON CONFLICT DO NOTHING"))?;

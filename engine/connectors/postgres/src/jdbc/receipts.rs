@@ -13,10 +13,10 @@ use tiderace_base::sync::lock;
 use tiderace_connect::connect::{ACCEPT_LOSS, JobRun};
 use tiderace_connect::table_files;
 
-use super::fence::{create_once, refusal, table_beside};
+use super::fence::{create_once, table_beside};
 use super::ledger::BEGIN;
 use super::stamps::{COLUMNS, TABLE};
-use crate::connection::{Connection, literal, parsed};
+use crate::connection::{Connection, literal, parsed, refusal};
 use crate::fault::PgResult;
 
 /// Holds a [`Record`].

@@ -251,6 +251,12 @@ impl JdbcSink {
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
         let is_stamped = checkpoints.is_none() || run.has_updates() && run.worker() == 0;
+        if let Some(checkpoints) = checkpoints.filter(|_| is_stamped && history.is_some()) {
+            // A commit locks the stamp too.
+            let table = commit_table(&mut connection, settings.commit_table.as_deref(), &target.table)?;
+            let number = run.generation().filter(|generation| generation.series != 0).map(|generation| generation.run);
+            ledger::evict(&mut connection, &table, &settings.name, checkpoints, number)?;
+        }
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;

@@ -6,9 +6,9 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::{WriteHistory, WriteStamp};
 
 use super::FENCING;
-use super::fence::{create_once, may_read, refusal, table_beside};
+use super::fence::{create_once, may_read, table_beside};
 use super::ledger::BEGIN;
-use crate::connection::{Connection, literal};
+use crate::connection::{Connection, literal, refusal};
 use crate::fault::{Fault, PgResult};
 
 pub const TABLE: &str = "tiderace_writes";

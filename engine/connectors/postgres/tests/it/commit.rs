@@ -5,17 +5,49 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch};
 use arrow::datatypes::{DataType, Field};
-use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, JobRun, RunCheckpoints, SinkRef};
+use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, JobRun, RunCheckpoints, SinkRef, WriteHistory};
 use tiderace_engine::error::Code;
 use tiderace_engine::ids::{CoreId, Epoch};
 
-use crate::server::{Server, plan};
+use crate::proxy::Proxy;
+use crate::server::{Server, plan, until};
 
 fn prepare(sink: &SinkRef, n: i32) -> Vec<String> {
     let rows = RecordBatch::try_from_iter([("n", Arc::new(Int32Array::from(vec![n])) as ArrayRef)]).unwrap();
     let mut writer = sink.open(CoreInit { core: CoreId(0), cores: 1 }, rows.schema(), ChangelogMode::Append).unwrap();
     writer.write(Epoch(1), &Changes { rows, kinds: None }).unwrap();
     writer.prepare().unwrap()
+}
+
+#[test]
+fn a_later_run_ends_the_commit_of_a_paused_one() {
+    [false, true].into_iter().for_each(end_the_commit_of_a_paused_run);
+}
+
+/// A commit of updates also locks the table's stamp.
+fn end_the_commit_of_a_paused_run(has_updates: bool) {
+    let server = Server::start();
+    server.sql("CREATE TABLE t (n int)");
+    let start = |port: u16, version| {
+        let url = format!("url=jdbc:postgresql://127.0.0.1:{port}/tiderace?sslmode=disable");
+        let sink =
+            plan("jdbc", vec![Field::new("n", DataType::Int32, true)], &url, |spec, table| spec.sink.unwrap()(table).unwrap());
+        let folder = server.home.path().join("outbox");
+        let checkpoints = RunCheckpoints { job: "j".into(), version, folder, ..RunCheckpoints::default() };
+        let history = Arc::new(WriteHistory::new("j", (0, 1), (version > 0).then_some((1, version)), Vec::new()));
+        let run = JobRun::default().with_checkpoints(checkpoints).with_write_history(history, has_updates);
+        sink.begin(&run).map(|()| sink).unwrap()
+    };
+    let proxy = Proxy::start(server.port as u16);
+    let paused = start(proxy.port, 0);
+    let pieces = prepare(&paused, 1);
+    std::thread::scope(|scope| {
+        proxy.hold("UPDATE public.tiderace_commits SET checkpoint", || drop(scope.spawn(|| paused.commit_version(1, &pieces))));
+        let successor = scope.spawn(|| start(server.port as u16, 1).commit_version(1, &pieces));
+        until("the successor's commit", || successor.is_finished());
+        proxy.release();
+    });
+    assert_eq!(server.sql("SELECT count(*) FROM t"), "1");
 }
 
 #[test]
