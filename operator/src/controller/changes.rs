@@ -7,12 +7,12 @@ use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus, UpgradeMode};
 
 use crate::controller::context::Context;
 use crate::controller::decide::{
-    ChangeFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot, final_snapshot_name,
-    upgrade_mode, wants_restore,
+    ChangeFacts, ClaimFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot,
+    final_snapshot_name, upgrade_mode, wants_restore,
 };
 use crate::controller::execute::{ExecuteError, at, gone, only};
 use crate::controller::observe::Observation;
-use crate::controller::render::Scale;
+use crate::controller::render::{Scale, names};
 use crate::snapshots::{self, Pin, Trigger, Wanted};
 
 impl Context {
@@ -71,8 +71,10 @@ impl Context {
                 Ok(_) | Err(_) => return Ok(true),
             }
         }
-        // Then an earlier job of this name left them, and nothing is known about it.
-        Ok(larger.is_empty())
+        // Then an earlier job of this name left them, and nothing is known about it; unless they were made for spare pods since.
+        let is_surplus = |claim: &&ClaimFacts| names::ordinal_of_claim(&job.name, &claim.name) >= Some(order.workers);
+        let is_new = |claim: &ClaimFacts| status.deployed.as_ref().is_some_and(|deployed| claim.created_at > Some(deployed.at.0));
+        Ok(larger.is_empty() && !observed.claims.iter().filter(is_surplus).all(is_new))
     }
 
     pub(crate) async fn act_on_state(

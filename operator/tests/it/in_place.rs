@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::api_server::{ApiServer, Fault};
 use crate::operator::{World, condition};
+use crate::room::put_quota;
 use crate::several_workers::{job, pod_uids};
 use crate::upgrades::{apply, events, lineage, new_world, start, status, worker_claims};
 use crate::worker::revision_of;
@@ -89,6 +90,25 @@ async fn rows_flow_while_new_pods_find_no_node_and_when_the_rescale_is_taken_bac
     world.until_ready("Running").await;
     assert_eq!((pod_uids(&world.server), &status(&world)["epoch"]), (pods, &json!(1)));
     assert!(world.server.state().workers.stopped.is_empty());
+    world.until("its claim is gone", |server| server.get("persistentvolumeclaims", "work-orders-3").is_none()).await;
+}
+
+#[tokio::test]
+async fn a_new_pod_that_is_refused_is_explained_and_its_restarts_are_no_failures() {
+    let mut world = three_workers(json!({})).await;
+    world.server.state().workers.has_planner = true;
+    // The quota's status is behind, so only the last pod's creation fails.
+    put_quota(&world.server, "pods", "0", "4");
+    world.change(json!({"replicas": 5}));
+    world.until("the refusal", |server| condition(&job(server), "Ready")["reason"] == "PodRefused").await;
+    assert!(is_running(&world.server));
+
+    world.passes(5).await;
+    world.server.state().workers.kill("orders-3");
+    world.passes(5).await;
+    put_quota(&world.server, "pods", "0", "9");
+    world.until("the rescale", |server| job(server)["status"]["workers"]["ready"] == "5/5").await;
+    assert_eq!(status(&world)["restarts"]["count"].as_u64().unwrap_or(0), 0);
 }
 
 #[tokio::test]

@@ -203,6 +203,9 @@ fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership:
         Err(problems) => host.fail(&problems),
     }
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
+    if !peers::can_rescale(arguments) {
+        host.warm.clear();
+    }
     if host.threads.pause(PURGE_DELAY) {
         drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_TRIGGER_BYTES)));
     }

@@ -145,6 +145,8 @@ pub struct ClaimFacts {
     pub uid: String,
     /// Whether the job's StatefulSet created it. A user-created claim with this name is used but not deleted with the job.
     pub is_made_here: bool,
+    /// When it was created.
+    pub created_at: Option<Timestamp>,
     /// Its StorageClass.
     pub class: Option<String>,
     /// Whether that class forbids expansion.

@@ -9,7 +9,7 @@
 use jiff::SignedDuration;
 use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::{StatePolicy, StatusReply};
-use tiderace_crds::v1alpha1::{Operation, OrderStage, Restarts};
+use tiderace_crds::v1alpha1::{MemberStatus, Operation, OrderStage, Restarts};
 
 use super::{MISSING_MS, Pass, PodFacts, Reason, SetFacts, StateAction, Target, find, pod_count, wants_restore};
 use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, names};
@@ -109,7 +109,16 @@ impl Pass<'_> {
     /// Keeps the restarts that the pods had before from counting as failures of the new epoch.
     pub(super) fn carry_over_members(&mut self) {
         let count = self.count() as usize;
+        let joining = (self.status.workers.members.len()..count).map(|ordinal| {
+            let mut member = MemberStatus::default();
+            if let Some(pod) = self.spare_pod(ordinal as u32) {
+                (member.pod_uid, member.pod_restarts) = (Some(pod.uid.clone()), pod.restarts);
+            }
+            member
+        });
+        let joining = Vec::from_iter(joining);
         let members = &mut self.status.workers.members;
+        members.extend(joining);
         members.truncate(count);
         members.iter_mut().for_each(|member| member.standbys.clear());
         if let Some(only) = members.pop_if(|_| count == 1) {

@@ -582,8 +582,10 @@ impl Context {
             .operation
             .as_ref()
             .is_some_and(|o| o.step == tiderace_crds::v1alpha1::Step::Starting && now.duration_since(o.step_at.0) > limit);
-        if let Some(set) = set.filter(|set| set.replicas > 0 && waits)
-            && let Some(&ordinal) = absent(job, count, pods).first()
+        let has_spares = |set: &SetFacts| status.operation.is_none() && set.replicas > count;
+        if let Some(set) = set.filter(|set| set.replicas > 0 && waits || has_spares(set))
+            && let Some(ordinal) =
+                absent(job, if waits { count } else { set.replicas }, pods).into_iter().find(|ordinal| waits || *ordinal >= count)
         {
             let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(50);
             let problem =

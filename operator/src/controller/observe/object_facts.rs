@@ -57,6 +57,7 @@ pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) 
         name: claim.name_any(),
         uid: claim.uid().unwrap_or_default(),
         is_made_here,
+        created_at: claim.creation_timestamp().map(|time| time.0),
         class: claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone()).filter(|class| !class.is_empty()),
         is_fixed: false,
         has_instance_label: is_made_here && claim.labels().contains_key(INSTANCE_LABEL),
