@@ -2037,6 +2037,13 @@ spec:
                           type: array
                       type: object
                     type: array
+                  movingVnodes:
+                    description: How many vnodes a rescale is moving to other workers.
+                      Absent once it has a checkpoint.
+                    format: int64
+                    minimum: 0
+                    nullable: true
+                    type: integer
                   ready:
                     description: Ready workers and all workers, such as `2/3`.
                     nullable: true

@@ -24,6 +24,10 @@ pub struct WorkersStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
 
+    /// How many vnodes a rescale is moving to other workers. Absent once it has a checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_vnodes: Option<u32>,
+
     /// The workers of the current deploy epoch, by ordinal. Only for a job with several workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<MemberStatus>,

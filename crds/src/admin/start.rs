@@ -253,6 +253,9 @@ pub struct StartedFrom {
     /// What the loss of state means and what to do, if restoring the pin would not undo it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
+    /// How many vnodes a rescale gives to other workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_vnodes: Option<u32>,
     /// Whether this order has a checkpoint of its own.
     pub is_committed: bool,
 }

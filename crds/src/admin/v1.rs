@@ -104,6 +104,9 @@ pub struct StatusReply {
     /// Whether the worker accepts a [`RescaleRequest`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_rescale: bool,
+    /// How many vnodes of the job are moving to other workers. Present from the plan of a rescale until its first checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_vnodes: Option<u32>,
 }
 
 impl StatusReply {
@@ -143,6 +146,7 @@ impl StatusReply {
             behind_records: None,
             has_shared_checkpoints: false,
             can_rescale: false,
+            moving_vnodes: None,
         }
     }
 }

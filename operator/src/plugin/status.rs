@@ -345,6 +345,9 @@ fn group_lines(tree: &mut Tree, facts: &Facts) {
         let (term, run) = (newest("tiderace_raft_term").unwrap_or(0.0), newest("tiderace_run").unwrap_or(0.0));
         tree.line(1, &format!("Raft  {leader}, term {term}, run {run}"));
     }
+    if let Some(vnodes) = newest("tiderace_moving_vnodes").filter(|vnodes| *vnodes > 0.0) {
+        tree.line(1, &format!("Rescale  {vnodes} vnodes are moving to other workers"));
+    }
     // A worker that is cut off sees fewer copies than there are.
     let (Some(wanted), Some(fewest)) = (newest("tiderace_copies_wanted"), newest("tiderace_copies")) else { return };
     tree.line(1, &format!("Copies  {fewest} of {wanted}"));

@@ -444,6 +444,18 @@ async fn status_and_top_show_copies_and_standbys() {
 }
 
 #[tokio::test]
+async fn status_and_top_show_moving_vnodes() {
+    let (session, _) = mock::session(|call, before| {
+        let (code, body) = three_workers(call, before)?;
+        Some((code, if call.path.contains("/proxy/metrics") { body + "tiderace_moving_vnodes 64\n" } else { body }))
+    });
+    for (name, expected) in [("status", "Rescale  64 vnodes are moving"), ("top", "86 (the job moves 64)")] {
+        let (_, text) = command(&session, &[name, "orders"]).await;
+        assert!(text.contains(expected), "{expected} is not in\n{text}");
+    }
+}
+
+#[tokio::test]
 async fn logs_cover_all_pods_that_have_one() {
     let (session, _) = mock::session(three_workers);
     let (outcome, text) = command(&session, &["logs", "orders"]).await;

@@ -79,6 +79,7 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
         let amount = |metric| second.sum(metric).unwrap_or(0.0);
         let lag = second.max_with("tiderace_lag_seconds", "kind", "source");
         let standbys = status::standbys(job, &name);
+        let moving = pod.metric("tiderace_moving_vnodes").filter(|vnodes| *vnodes > 0.0);
         let row = [
             name,
             short(rate("tiderace_rows_in_total")),
@@ -88,7 +89,7 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
             bytes(amount("tiderace_state_budget_bytes")),
             lag.map_or_else(|| "-".to_owned(), |lag| format!("{lag:.1}s")),
             role.to_owned(),
-            count("tiderace_worker_vnodes"),
+            count("tiderace_worker_vnodes") + &moving.map(|vnodes| format!(" (the job moves {vnodes})")).unwrap_or_default(),
             count("tiderace_source_partitions"),
         ];
         rows.push(row.into_iter().chain(standbys).collect());

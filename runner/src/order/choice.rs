@@ -486,6 +486,7 @@ impl Starting<'_> {
         if (from.workers, from.cores) != (to.workers, to.cores) {
             started.message += &format!(", rescaled from {from} to {to}");
             if let Some(moved) = restore::vnodes_changing_workers(stored, to).filter(|_| from.workers != to.workers) {
+                started.moved_vnodes = Some(moved as u32);
                 started.message += &format!(", which moves {moved} of {} vnodes to other workers", to.max_parallelism);
             }
         }

@@ -150,6 +150,10 @@ impl Clients {
             let warnings = host.standing_still().into_iter().collect();
             samples.push(Sample { warnings, ..serving::sample(self.ordinal, None, raft.as_ref()) });
         }
+        // Worker 0 says it for the whole job.
+        if let Some((first, vnodes)) = samples.iter_mut().find(|sample| sample.worker == 0).zip(host.moving_vnodes()) {
+            first.warnings.push(format!("a rescale is moving {vnodes} vnodes to other workers"));
+        }
         samples.into_iter().map(|sample| serving::redacted(sample, |text| host.redact(text))).collect()
     }
 }

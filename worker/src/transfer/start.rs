@@ -37,6 +37,9 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Decision {
     /// The checkpoint folder that the job runs in, by its name on every volume.
     pub folder: String,
+    /// How many vnodes change workers.
+    #[serde(default)]
+    pub moving_vnodes: Option<u32>,
     /// Passed on unread.
     pub note: serde_json::Value,
 }
@@ -95,7 +98,7 @@ impl Transfer {
     ) -> Result<Decision, Problems> {
         self.donate(base);
         let decision = self.decision(base, start_id, decide)?;
-        files::below(base, &decision.folder).and_then(|volume| self.fetch_imports(&volume)).map(|()| decision).map_err(one)
+        files::below(base, &decision.folder).and_then(|volume| self.import(decision, &volume)).map_err(one)
     }
 
     fn decision(
@@ -141,14 +144,19 @@ impl Transfer {
         let decision = agreement.decision.clone();
         let volume = if volume.join(START_FOLDER).exists() { volume } else { root.to_owned() };
         self.publish(agreement, volume.clone());
-        self.fetch_imports(&volume).map(|()| decision).map_err(one)
+        self.import(decision, &volume).map_err(one)
     }
 
     /// The part of the other workers in [`Self::agree_in_bucket`].
     pub fn follow_in_bucket(&self, root: &Path) -> Result<Decision> {
         let volume = worker_volume(root, self.ordinal);
         let decision = self.watched(|watcher| self.follow(None, &|_| Ok(volume.clone()), watcher))?;
-        self.fetch_imports(&volume).map(|()| decision)
+        self.import(decision, &volume)
+    }
+
+    fn import(&self, decision: Decision, volume: &Path) -> Result<Decision> {
+        self.host.set_moving_vnodes(decision.moving_vnodes);
+        self.fetch_imports(volume).map(|()| decision)
     }
 
     /// Called by worker 0 if its volume shows that the start is committed. Another volume may lack that manifest.

@@ -38,6 +38,7 @@ pub(crate) fn combine(replies: &Replies, count: u32) -> Option<StatusReply> {
         job.checkpoints_completed = job.checkpoints_completed.max(reply.checkpoints_completed);
         job.notices_version = job.notices_version.wrapping_add(reply.notices_version);
         job.checkpoint_format = job.checkpoint_format.max(reply.checkpoint_format);
+        job.moving_vnodes = job.moving_vnodes.max(reply.moving_vnodes);
         job.has_shared_checkpoints |= reply.has_shared_checkpoints;
         job.standing_still = job.standing_still.take().or_else(|| reply.standing_still.clone());
         job.started_from = job.started_from.take().or_else(|| reply.started_from.clone());

@@ -266,6 +266,7 @@ impl Pass<'_> {
     pub(super) fn report_workers(&mut self) -> Option<Wanted> {
         let count = if self.status.deployed.is_some() { self.count() } else { self.job.spec.replicas };
         self.status.workers.ready = Some(format!("{}/{count}", self.status.ready_replicas));
+        self.status.workers.moving_vnodes = self.reported.and_then(|reported| reported.moving_vnodes);
         let is_settled = self.status.operation.as_ref().is_none_or(|operation| {
             operation.kind == OperationKind::ResizeVolumes
                 || (operation.step == Step::Starting && self.in_step_for(operation) > START_GRACE)

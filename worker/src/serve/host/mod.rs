@@ -168,6 +168,7 @@ struct Facts {
     retry: Option<Retry>,
     /// What the start is waiting for before its first run.
     waiting: Option<String>,
+    moving_vnodes: Option<u32>,
     is_donor: bool,
     /// Whether another worker has said that the job has finished.
     is_finished_without_run: bool,
@@ -281,6 +282,17 @@ impl Host {
     /// What the job has started from, if it has a start order.
     pub fn started_from(&self) -> Option<StartedFrom> {
         lock(&self.facts).started.as_ref().map(|started| started.from.clone())
+    }
+
+    /// Records how many vnodes the start gives to other workers.
+    pub fn set_moving_vnodes(&self, vnodes: Option<u32>) {
+        lock(&self.facts).moving_vnodes = vnodes;
+    }
+
+    /// How many vnodes of the job are moving to other workers; `None` once the start has a checkpoint.
+    pub fn moving_vnodes(&self) -> Option<u32> {
+        let facts = lock(&self.facts);
+        facts.moving_vnodes.filter(|_| facts.started.as_ref().is_none_or(|started| !started.from.is_committed))
     }
 
     fn set_committed(&self) {

@@ -90,6 +90,7 @@ impl Host {
         let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
         partitions.retain(|_, splits| !splits.is_empty());
         (reply.standing_still, reply.can_rescale) = (self.standing_still(), self.rescale.is_some());
+        reply.moving_vnodes = self.moving_vnodes();
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
         reply.notices = facts.notices.reported.iter().map(redacted).collect();

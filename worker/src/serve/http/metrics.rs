@@ -115,6 +115,7 @@ metrics! {
     STANDBY_SIZE = Gauge "tiderace_standby_state_bytes" [] "Memory with the state of other workers, which this one keeps loaded to take over quickly.";
     COPIES = Gauge "tiderace_copies" [] "The fewest current copies of any worker's state, counting that of the worker that runs it. Absent without copies.";
     VNODES = Gauge "tiderace_worker_vnodes" [] "State partitions (vnodes) that this worker's cores own.";
+    MOVING_VNODES = Gauge "tiderace_moving_vnodes" [] "The vnodes of the job that a rescale is moving to other workers; 0 once it has a checkpoint.";
     RUN = Gauge "tiderace_run" [] "The number of the current or last run. It grows each time the workers start or resume.";
     RUNS_INTERRUPTED = Counter "tiderace_runs_interrupted_total" [] "Runs that ended because another worker failed, shut down or was unreachable.";
     RAFT_IS_LEADER = Gauge "tiderace_raft_is_leader" [] "1 if this worker is the Raft leader.";
@@ -268,6 +269,7 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     page.set(JOB_INFO, &[host.job(), &host.epoch().to_string(), plan_hash], 1.0)?;
     page.set(EXCEPTIONS, &[], moment.exceptions_total as f64)?;
     page.set(STANDING_STILL, &[], f64::from(host.standing_still().is_some()))?;
+    page.set(MOVING_VNODES, &[], host.moving_vnodes().unwrap_or(0).into())?;
     if let Some(planned) = &moment.planned {
         page.set(CORES, &[], planned.cores as f64)?;
     }

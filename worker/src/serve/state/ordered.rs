@@ -207,7 +207,7 @@ fn agree(job: &Context<'_>, starting: &Starting<'_>, transfer: &Transfer, place:
 
 fn decision(outcome: &Outcome) -> Result<Decision, Problems> {
     let note = serde_json::to_value(outcome).map_err(|error| one(Diagnostic::internal(error)))?;
-    Ok(Decision { folder: outcome.folder.clone(), note })
+    Ok(Decision { folder: outcome.folder.clone(), moving_vnodes: outcome.started.moved_vnodes, note })
 }
 
 /// The texts under which workers without a start order, of this and of earlier releases, look for the job's checkpoints.

@@ -76,6 +76,7 @@ fn workers_keep_their_processes_and_the_state_in_their_memory() {
         for (worker, before) in before.into_iter().enumerate() {
             assert!(warm_starts(&pods, worker) > before, "worker {worker} of {workers} has read its state");
         }
+        assert_eq!((pods.status(0).get("movingVnodes"), pods.metric(0, "tiderace_moving_vnodes")), (None, 0.0));
         job.make_progress();
     }
     job.await_all_rows();
@@ -104,6 +105,19 @@ fn a_restarted_container_follows_the_rescale_and_copies_go_on() {
     job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();
+}
+
+#[test]
+fn moving_vnodes_are_reported_until_the_first_checkpoint() {
+    let (mut pods, job) = with_volumes(1);
+    let request = stop_and_annotate(&mut pods, 4);
+    // With another plan, the fourth worker keeps the run from starting.
+    pods.set_job_of(3, &job.sql().replace("t.id % 7", "t.id % 8"));
+    pods.kill(3);
+    pods.start(3);
+    (0..3).for_each(|pod| drop(pods.call(pod, "POST", "/v1/rescale", &request.to_string())));
+    pods.await_status(1, |status| status["movingVnodes"] == 64);
+    assert_eq!(pods.metric(1, "tiderace_moving_vnodes"), 64.0);
 }
 
 #[test]

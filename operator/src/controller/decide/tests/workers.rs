@@ -103,6 +103,15 @@ fn a_worker_that_is_loading_its_state_is_not_missing() {
 }
 
 #[test]
+fn the_status_has_the_moving_vnodes_while_any_worker_reports_them() {
+    let mut three = Three::new();
+    for vnodes in [Some(64), None] {
+        three.reply(2).moving_vnodes = vnodes;
+        assert_eq!(three.pass().status.workers.moving_vnodes, vnodes);
+    }
+}
+
+#[test]
 fn the_status_says_why_nobody_takes_over() {
     let mut three = Three::new();
     let since = three.world.now;
