@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_runner::Restore;
 use tiderace_storage::{create_directory, replace_file, sync_directory};
 
@@ -167,6 +168,14 @@ impl Record {
         let text = serde_json::to_vec(self).map_err(io::Error::from);
         text.and_then(|text| replace_file(path, RECORD_FILE, &text)).map_err(|error| unusable(path, &error))
     }
+}
+
+/// Refuses a checkpoint that lacks a whole worker's part. Reading it would report one missing file, as damage.
+pub(super) fn check_volumes(stored: &StoredCheckpoint) -> Result<(), Diagnostic> {
+    let Some(missing) = stored.volumes().iter().find(|volume| !volume.exists()) else { return Ok(()) };
+    let message = format!("{} is missing, which has a worker's part of checkpoint {}", missing.display(), stored.version());
+    Err(Diagnostic::new(Code::StateLost, message)
+        .hint("nothing was changed; put that folder back, or restore the whole directory from a backup"))
 }
 
 /// Refuses to run a job in one process where that would lose what its workers have stored.

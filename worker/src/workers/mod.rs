@@ -128,6 +128,9 @@ impl<'a> Launch<'a> {
         let copies = copies::wanted(file, arguments, workers, location)?;
         copies::recover(working.path(), arguments)?;
         let own = StoredCheckpoint::open(working.path())?;
+        if !is_remote(location) && arguments.restore.restore_from.is_none() {
+            own.iter().try_for_each(directory::check_volumes)?;
+        }
         // Since then the job may have run in one process.
         let before = Record::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
         let available = machine::cores_available();
