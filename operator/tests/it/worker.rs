@@ -474,7 +474,9 @@ impl Workers {
             return Outcome::Failed { restarts: process.restarts, message: process.cause };
         }
         let is_loading = process.workers == 1 && process.ordinal() == 0 && process.order.is_some() && process.start.is_none();
-        let is_ready = !is_loading && process.state != WorkerState::Draining;
+        let is_spare = process.state == WorkerState::Starting && process.ordinal() >= process.workers;
+        let is_ready = is_spare
+            || !is_loading && matches!(process.state, WorkerState::Running | WorkerState::Finished | WorkerState::Stopped);
         Outcome::Up { is_ready: is_ready && !self.silent.contains(&process.address) }
     }
 
