@@ -88,7 +88,8 @@ impl Withheld {
 
     /// Adds an old core's count to that of its heir. Its numbers follow `offset` others.
     pub(crate) fn redistribute(saved: &[u64], offset: usize, to: &mut Redistribution<'_>) {
-        let Some((count, code)) = Self::restored(saved.get(offset..).unwrap_or_default()).rows() else { return };
+        // A shared count of 0 is passed on too: the rows of another core's count may be retracted here.
+        let Self { count, code: Some(code), .. } = Self::restored(saved.get(offset..).unwrap_or_default()) else { return };
         for (core, part) in to.parts.iter_mut().enumerate() {
             let known = Self::restored(&part.saved.split_off(offset)).count;
             let count = known.saturating_add(if Some(core) == to.heir { count } else { 0 });
@@ -157,5 +158,33 @@ impl Failures {
             }
         }
         Ok(Progress::More)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tiderace_storage::{Shard, ShardOptions};
+
+    use super::*;
+    use crate::ids::CoreId;
+    use crate::state::StatePart;
+
+    /// The numbers of two new cores.
+    fn redistributed(saved: &[u64]) -> [Vec<u64>; 2] {
+        let (mut shards, mut numbers) =
+            ([(); 2].map(|()| Shard::new(ShardOptions { budget_bytes: 0 })), [Vec::new(), Vec::new()]);
+        let parts = shards.iter_mut().zip(&mut numbers).map(|(shard, numbers)| StatePart::new(shard, numbers));
+        Withheld::redistribute(saved, 0, &mut Redistribution::new(parts.collect(), CoreId(0), &|_| 0));
+        numbers
+    }
+
+    #[test]
+    fn a_core_without_the_count_may_retract_a_withheld_row_after_any_number_of_moves() {
+        let one = Withheld { count: 1, code: Some(Code::Internal), ..Withheld::default() };
+        let [with_count, without] = redistributed(&one.save());
+        assert_eq!(Withheld::restored(&with_count).count, 1);
+        for again in redistributed(&without).map(|saved| Withheld::restored(&saved)) {
+            assert!(again.is_shared && again.count == 0);
+        }
     }
 }
