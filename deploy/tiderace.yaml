@@ -1260,6 +1260,28 @@ spec:
                       changes the job. It moves to `status.state` when they start.
                     nullable: true
                     properties:
+                      absent:
+                        description: The workers that the change does not wait for.
+                          The others share their vnodes until they are back.
+                        items:
+                          description: A worker whose pod is not there for a start.
+                          properties:
+                            hostedBy:
+                              description: The worker that does its work, from a copy
+                                of its state or from the bucket.
+                              format: int64
+                              minimum: 0
+                              type: integer
+                            ordinal:
+                              description: Its ordinal.
+                              format: int64
+                              minimum: 0
+                              type: integer
+                          required:
+                          - hostedBy
+                          - ordinal
+                          type: object
+                        type: array
                       appliedRestores:
                         description: The IDs of `spec.restoreFrom`, if an earlier
                           change has applied it.
@@ -1273,6 +1295,10 @@ spec:
                       id:
                         description: Identifies the change.
                         type: string
+                      isRebalance:
+                        description: Whether the change only moves vnodes from workers
+                          that are missing, or back to them.
+                        type: boolean
                       owner:
                         description: The job, as NAMESPACE/NAME, that the checkpoints
                           record as their owner.
@@ -1745,6 +1771,28 @@ spec:
                     description: What the deployed workers were told to start from.
                     nullable: true
                     properties:
+                      absent:
+                        description: The workers that the change does not wait for.
+                          The others share their vnodes until they are back.
+                        items:
+                          description: A worker whose pod is not there for a start.
+                          properties:
+                            hostedBy:
+                              description: The worker that does its work, from a copy
+                                of its state or from the bucket.
+                              format: int64
+                              minimum: 0
+                              type: integer
+                            ordinal:
+                              description: Its ordinal.
+                              format: int64
+                              minimum: 0
+                              type: integer
+                          required:
+                          - hostedBy
+                          - ordinal
+                          type: object
+                        type: array
                       appliedRestores:
                         description: The IDs of `spec.restoreFrom`, if an earlier
                           change has applied it.
@@ -1758,6 +1806,10 @@ spec:
                       id:
                         description: Identifies the change.
                         type: string
+                      isRebalance:
+                        description: Whether the change only moves vnodes from workers
+                          that are missing, or back to them.
+                        type: boolean
                       owner:
                         description: The job, as NAMESPACE/NAME, that the checkpoints
                           record as their owner.

@@ -1,5 +1,6 @@
 //! What a [`Node`](crate::Node) needs to start.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,6 +41,9 @@ pub struct Config {
     /// With failover: there is a checkpoint of this start, so no worker needs files that were prepared for it. A majority
     /// may then form the group, and take over from the rest.
     pub is_start_committed: bool,
+    /// With failover: the workers that an uncommitted start doesn't wait for, each with the one that has the files that were prepared
+    /// for it.
+    pub absent: BTreeMap<usize, usize>,
     /// The other workers; `None` if this is the only one.
     pub peers: Option<Peers>,
     /// The number of log entries between two snapshots.
@@ -62,6 +66,7 @@ impl Config {
             fault_timeout: None,
             copies: None,
             is_start_committed: false,
+            absent: BTreeMap::new(),
             peers: None,
             snapshot_entries: SNAPSHOT_ENTRIES,
             election_ms: ELECTION_MS,
@@ -75,7 +80,15 @@ impl Config {
             peers.listener.try_clone().map(|listener| Peers { addresses, listener, tls, ..*peers })
         });
         let (job_uid, build, directory) = (self.job_uid.clone(), self.build.clone(), self.directory.clone());
-        Ok(Self { job_uid, build, directory, copies: self.copies.clone(), peers: peers.transpose()?, ..*self })
+        Ok(Self {
+            job_uid,
+            build,
+            directory,
+            copies: self.copies.clone(),
+            absent: self.absent.clone(),
+            peers: peers.transpose()?,
+            ..*self
+        })
     }
 }
 

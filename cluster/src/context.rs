@@ -1,5 +1,6 @@
 //! The state that a node's tasks share.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,8 @@ pub(crate) struct Context {
     pub copies: Option<Arc<dyn CopyStore>>,
     /// See [`Config::is_start_committed`](crate::Config::is_start_committed). Also set when a peer says so.
     pub was_start_committed: AtomicBool,
+    /// See [`Config::absent`](crate::Config::absent).
+    pub absent: BTreeMap<usize, usize>,
     pub readiness: Mutex<Readiness>,
     /// See [`Node::hand_over`](crate::Node::hand_over).
     pub is_leaving: AtomicBool,
@@ -74,9 +77,15 @@ impl Context {
 
     /// Whether the job has failover, and a checkpoint since its start, in this group or an earlier one.
     pub fn is_start_committed(&self) -> bool {
-        let is_partial = || self.group.get().is_some_and(|group| group.volumes.contains(&Group::ABSENT));
+        let is_partial =
+            || (0..self.identity.workers).any(|worker| self.was_absent(worker) && !self.absent.contains_key(&worker));
         let was_committed = self.was_start_committed.load(Ordering::Relaxed);
         self.failover_timeout.is_some() && (was_committed || self.log.state().has_checkpointed || is_partial())
+    }
+
+    /// Whether the group has formed without a worker.
+    pub fn was_absent(&self, worker: usize) -> bool {
+        self.group.get().is_some_and(|group| group.volumes.get(worker) == Some(&Group::ABSENT))
     }
 
     pub fn report(&self) -> Report {

@@ -1,20 +1,20 @@
 //! The leader gives each seat to a process that can run it. Only its view of the workers counts: it has a majority, so workers
 //! that cannot reach each other don't take each other's seats.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use tiderace_protocol::{Log, Presence, Proposal};
+use tiderace_protocol::{Command, Log, Presence, Proposal, State};
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
 use crate::greeting::Greeting;
 use crate::health::{Fault, Judge};
 use crate::peer::Peer;
-use crate::volume::Group;
 use crate::{Role, lock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -69,7 +69,7 @@ pub(crate) async fn assign_seats<F: Future>(
                     |Greeting { readiness, process, report, .. }: &Greeting| (readiness.presence(process.nonce), report.clone());
                 peer.state().answer.as_ref().map(|answer| said(&answer.greeting)).unwrap_or_default()
             };
-            let is_absent = context.group.get().is_some_and(|group| group.volumes[peer.ordinal] == Group::ABSENT);
+            let is_absent = context.was_absent(peer.ordinal);
             let is_leaving =
                 if peer.ordinal == own { context.is_leaving.load(Ordering::Relaxed) } else { peer.state().is_leaving };
             let is_lost = is_absent || is_leaving || peer.state().last_ready.max(awake_since).elapsed() >= failover_timeout;
@@ -89,7 +89,7 @@ pub(crate) async fn assign_seats<F: Future>(
             && reports.iter().any(|report| report.unreachable.contains(&own));
         lock(&context.status).excluded = excluded;
         let has_copy = |seat, worker| context.copies.as_ref().is_some_and(|copies| copies.has_copy(seat, worker));
-        let next = state.next_assignment_by(&workers, &has_copy);
+        let next = state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers));
         if let Some(proposal) = next {
             // The next poll shows whether it was committed.
             let _ = timeout(COMMIT_TIMEOUT, commit(proposal)).await;
@@ -97,4 +97,21 @@ pub(crate) async fn assign_seats<F: Future>(
             resign().await;
         }
     }
+}
+
+/// Until a start has a checkpoint, the seat of an `absent` worker can only go to the one that has the files that were prepared for it.
+fn of_absent(state: &State, absent: &BTreeMap<usize, usize>, workers: &[Presence]) -> Option<Proposal> {
+    if state.has_checkpointed || absent.is_empty() {
+        return None;
+    }
+    let (mut state, mut workers) = (state.clone(), workers.to_vec());
+    state.has_checkpointed = true;
+    for (worker, presence) in workers.iter_mut().enumerate() {
+        if *presence == Presence::Lost && !absent.contains_key(&worker) {
+            *presence = Presence::Away;
+        }
+    }
+    let has_files = |seat: usize, worker: usize| absent.get(&seat) == Some(&worker);
+    let next = state.next_assignment_by(&workers, &has_files);
+    next.filter(|next| matches!(next.command, Command::Assign(lease) if has_files(next.worker.into(), lease.worker.into())))
 }

@@ -83,7 +83,10 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
 /// Whether a group can form of the peers that are present: all, or a majority if the others are gone and it can take over from them.
 /// A peer that answers with a refusal is not gone: it may know that the job has ended.
 fn is_complete(context: &Context, is_present: impl Fn(&Peer) -> bool) -> bool {
-    let is_gone = |peer: &Peer| context.is_start_committed() && peer.is_silent_for(context.fault_timeout());
+    let is_gone = |peer: &Peer| match context.is_start_committed() {
+        true => peer.is_silent_for(context.fault_timeout()),
+        false => context.absent.contains_key(&peer.ordinal),
+    };
     context.others().all(|peer| is_present(peer) || is_gone(peer))
         && context.is_quorum_with(context.others().filter(|peer| is_present(peer)).map(|peer| peer.ordinal))
 }

@@ -122,6 +122,16 @@ impl Node {
         self.context.peers.get(worker).is_none_or(|peer| peer.is_silent_for(Duration::ZERO))
     }
 
+    /// Whether a worker is among [`Config::absent`].
+    pub fn is_ordered_absent(&self, worker: usize) -> bool {
+        self.context.absent.contains_key(&worker)
+    }
+
+    /// Whether the group has formed without a worker.
+    pub fn was_absent(&self, worker: usize) -> bool {
+        self.context.was_absent(worker)
+    }
+
     /// Follows workers that have moved; `addresses` is as in [`Peers`](crate::Peers).
     pub fn set_addresses(&self, addresses: &[String]) {
         self.context.peers.iter().zip(addresses).for_each(|(peer, address)| peer.state().address.clone_from(address));
@@ -262,6 +272,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         copies: config.copies,
         is_leaving: false.into(),
         was_start_committed: config.is_start_committed.into(),
+        absent: config.absent,
         readiness: Mutex::default(),
         health: Mutex::default(),
         snapshot_entries: config.snapshot_entries,

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::v1::{RestoreOrder, StartSource, StatePolicy};
+use crate::admin::v1::{AbsentWorker, RestoreOrder, StartSource, StatePolicy};
 
 /// How many revisions `status.history` keeps.
 pub const HISTORY_MAX: usize = 10;
@@ -155,6 +155,12 @@ pub struct Order {
     /// The IDs of `spec.restoreFrom`, if an earlier change has applied it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub applied_restores: Vec<String>,
+    /// The workers that the change does not wait for. The others share their vnodes until they are back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<AbsentWorker>,
+    /// Whether the change only moves vnodes from workers that are missing, or back to them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rebalance: bool,
 }
 
 /// How far a change has come.

@@ -85,10 +85,11 @@ fn failed(context: &Context, error: impl std::fmt::Display) -> Error {
     Error::RaftFailed(format!("Raft has stopped (its log is in {}): {error}", context.directory.display()))
 }
 
-/// Spares a new group the election timeout: worker 0 asks for votes as soon as a quorum can give them.
+/// Spares a new group the election timeout: its first worker asks for votes as soon as a quorum can give them.
 async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
     context.others().for_each(|peer| peer.greet.notify_one());
-    while context.identity.ordinal == 0 && raft.metrics().borrow_watched().current_term == 0 {
+    let is_first = (0..context.identity.ordinal).all(|worker| context.was_absent(worker));
+    while is_first && raft.metrics().borrow_watched().current_term == 0 {
         let running = context.others().filter(|peer| peer.state().runs_raft).map(|peer| peer.ordinal);
         if context.is_quorum_with(running) {
             // `follow` reports a fatal error.

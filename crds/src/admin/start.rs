@@ -51,6 +51,28 @@ pub struct StartOrder {
     /// IDs of restores that earlier orders have carried out, for the checkpoints to record.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub applied_restores: Vec<String>,
+    /// The workers that the start doesn't wait for. The others share their vnodes. Ignored by a job without failover.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<AbsentWorker>,
+}
+
+/// A worker whose pod is not there for a start.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct AbsentWorker {
+    /// Its ordinal.
+    pub ordinal: u32,
+    /// The worker that does its work, from a copy of its state or from the bucket.
+    pub hosted_by: u32,
+}
+
+impl AbsentWorker {
+    /// A worker, and the one that does its work.
+    #[must_use]
+    pub fn new(ordinal: u32, hosted_by: u32) -> Self {
+        Self { ordinal, hosted_by }
+    }
 }
 
 impl StartOrder {
@@ -79,6 +101,49 @@ impl RescaleRequest {
     #[must_use]
     pub fn new(epoch: u64, workers: u32, order: StartOrder) -> Self {
         Self { epoch, workers, order }
+    }
+}
+
+/// `POST /v1/prefetch`: has a pod fetch the vnodes that a rescale will give it, while rows still flow.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PrefetchRequest {
+    /// The running deploy epoch. A worker of another one returns 409.
+    pub epoch: u64,
+    /// The number of workers after the rescale.
+    pub workers: u32,
+    /// As in the rescale's [`StartOrder`].
+    #[serde(default)]
+    pub absent: Vec<AbsentWorker>,
+}
+
+impl PrefetchRequest {
+    /// A request to the pods of `epoch`.
+    #[must_use]
+    pub fn new(epoch: u64, workers: u32, absent: Vec<AbsentWorker>) -> Self {
+        Self { epoch, workers, absent }
+    }
+}
+
+/// How far a pod has come with a [`PrefetchRequest`].
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PrefetchStatus {
+    /// The request.
+    pub request: PrefetchRequest,
+    /// The bytes that it has fetched so far.
+    pub bytes: u64,
+    /// Whether waiting longer would not shorten the rescale: it has caught up with the job's checkpoints, or cannot.
+    pub is_done: bool,
+}
+
+impl PrefetchStatus {
+    /// The status before anything is fetched.
+    #[must_use]
+    pub fn new(request: PrefetchRequest) -> Self {
+        Self { request, bytes: 0, is_done: false }
     }
 }
 

@@ -6,9 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use super::start::{
-    CHECKPOINT_FORMAT, OperatorChange, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, PreviousJob, RESCALE_VARIABLE,
-    RescaleRequest, RestoreMode, RestoreOrder, START_VARIABLE, StartOrder, StartSource, StartedFrom, StateDiff, StateOutcome,
-    StatePolicy,
+    AbsentWorker, CHECKPOINT_FORMAT, OperatorChange, PREVIOUS_DIRECTORY, PREVIOUS_PLAN_VERSION_VARIABLE, PrefetchRequest,
+    PrefetchStatus, PreviousJob, RESCALE_VARIABLE, RescaleRequest, RestoreMode, RestoreOrder, START_VARIABLE, StartOrder,
+    StartSource, StartedFrom, StateDiff, StateOutcome, StatePolicy,
 };
 use super::{ClusterStatus, Notice, Problem, SilentSource, StopMode, WorkerState};
 
@@ -107,6 +107,9 @@ pub struct StatusReply {
     /// How many vnodes of the job are moving to other workers. Present from the plan of a rescale until its first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving_vnodes: Option<u32>,
+    /// Present while the pod follows a [`PrefetchRequest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<PrefetchStatus>,
 }
 
 impl StatusReply {
@@ -147,6 +150,7 @@ impl StatusReply {
             has_shared_checkpoints: false,
             can_rescale: false,
             moving_vnodes: None,
+            prefetch: None,
         }
     }
 }

@@ -119,7 +119,21 @@ pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
     delete(&job).await
 }
 
-/// Without S3: the node of worker 0 is lost, and the operator replaces its volume. Then the node of another worker is drained.
+/// Waits until no change is under way, and each worker has these vnodes, or one more. One with none is not asked.
+async fn until_vnodes(job: &Job, expected: [f64; 3]) -> Result<()> {
+    until(format!("the workers have {expected:?} vnodes"), RECOVERY * 2, async || {
+        for (ordinal, expected) in expected.into_iter().enumerate().filter(|(_, expected)| *expected > 0.0) {
+            let vnodes = metric(&pod(job, &format!("totals-{ordinal}")).await?, "tiderace_worker_vnodes").await?;
+            ensure!((expected..=expected + 1.0).contains(&vnodes), "worker {ordinal} has {vnodes}");
+        }
+        ensure!(job.get().await?["status"]["state"]["order"]["stage"] == "Done", "the change is not done");
+        Ok(())
+    })
+    .await
+}
+
+/// Without S3: the node of worker 0 is lost, and the operator replaces its volume. Then the node of another worker is drained: the
+/// others share its vnodes, and take an edit without it.
 pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
     const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
     let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
@@ -159,19 +173,19 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
         cluster.kubectl(&["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s"]).await?;
         taken_over(&job, "totals-1").await?;
         until_copied(&job, "totals-0").await?;
-        job.patch(json!({"resources": {"memory": "600Mi"}})).await?;
-        job.until("holds the change back", RECOVERY, |job| {
-            condition(job, "Ready").filter(|ready| ready.reason == "WorkerUnavailable").map(drop).context("not yet")
-        })
-        .await?;
+        until_vnodes(&job, [128.0, 0.0, 128.0]).await?;
         flows(&job, "totals-0").await?;
-        ensure!(job.get().await?["status"]["epoch"] == 1, "the job was restarted");
+        let before = pod(&job, "totals-0").await?.uid();
+        job.patch(json!({"resources": {"memory": "600Mi"}})).await?;
+        settled(&job, "Checkpoint").await?;
+        ensure!(pod(&job, "totals-0").await?.uid() != before, "the change was not applied");
+        flows(&job, "totals-0").await?;
         Ok(())
     }
     .await;
     cluster.kubectl(&["uncordon", &node]).await?;
     outcome?;
-    settled(&job, "Checkpoint").await?;
+    until_vnodes(&job, [85.0, 85.0, 85.0]).await?;
     until_copied(&job, "totals-1").await?;
     check(load, &servers).await?;
     delete(&job).await

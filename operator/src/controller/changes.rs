@@ -99,6 +99,10 @@ impl Context {
             }
             StateAction::ServeRestore => snapshots::serve_restore(self, job).await,
             StateAction::EndRestore => snapshots::end_restore(self, job).await,
+            StateAction::Prefetch { pods, request } => {
+                self.prefetch(job, observation, pods, request).await;
+                Ok(())
+            }
             StateAction::RescalePods { pods } => self.rescale_pods(job, observation, status, pods).await,
             StateAction::ScaleSet { seen, replicas } => {
                 let Some(deployed) = &status.deployed else { return Ok(()) };

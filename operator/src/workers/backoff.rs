@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use tiderace_crds::admin::snapshots::SnapshotReply;
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, PrefetchRequest, RescaleRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest};
 
 use crate::cluster::election::Monotonic;
@@ -107,6 +107,10 @@ impl WorkerApi for WorkerBackoff {
 
     fn snapshot<'a>(&'a self, target: &'a Target, call: SnapshotCall<'a>) -> Call<'a, Option<SnapshotReply>> {
         self.call(target.address, || self.workers.snapshot(target, call))
+    }
+
+    fn prefetch<'a>(&'a self, target: &'a Target, request: &'a PrefetchRequest) -> Call<'a, ()> {
+        self.call(target.address, || self.workers.prefetch(target, request))
     }
 
     fn rescale<'a>(&'a self, target: &'a Target, request: &'a RescaleRequest) -> Call<'a, ()> {

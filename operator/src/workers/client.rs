@@ -15,7 +15,7 @@ use rustls::pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiderace_crds::admin::snapshots::{SNAPSHOTS_PATH, SnapshotReply, SnapshotRequest};
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, PrefetchRequest, RescaleRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{
     ADMIN_PORT, DropSlotsReply, DropSlotsRequest, HEALTH_PORT, JOB_UID_HEADER, NOTICES_HEADER, TOKEN_HEADER,
 };
@@ -108,6 +108,10 @@ pub trait WorkerApi: Send + Sync {
     fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>>;
     /// `POST /v1/stop`.
     fn stop<'a>(&'a self, target: &'a Target, request: &'a StopRequest) -> Call<'a, ()>;
+    /// `POST /v1/prefetch`.
+    fn prefetch<'a>(&'a self, _target: &'a Target, _request: &'a PrefetchRequest) -> Call<'a, ()> {
+        Box::pin(async { Err(CallError::Unreachable("this client does not implement `prefetch`".to_owned())) })
+    }
     /// `POST /v1/rescale`.
     fn rescale<'a>(&'a self, _target: &'a Target, _request: &'a RescaleRequest) -> Call<'a, ()> {
         Box::pin(async { Err(CallError::Unreachable("this client does not implement `rescale`".to_owned())) })
@@ -155,6 +159,12 @@ impl WorkerApi for Network {
 
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
         Box::pin(async move { within(CALL_TIME_MAX, over_tls(target, Method::POST, "/v1/stop", Some(order))).await.map(drop) })
+    }
+
+    fn prefetch<'a>(&'a self, target: &'a Target, request: &'a PrefetchRequest) -> Call<'a, ()> {
+        Box::pin(
+            async move { within(CALL_TIME_MAX, over_tls(target, Method::POST, "/v1/prefetch", Some(request))).await.map(drop) },
+        )
     }
 
     fn rescale<'a>(&'a self, target: &'a Target, request: &'a RescaleRequest) -> Call<'a, ()> {

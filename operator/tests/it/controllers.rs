@@ -134,6 +134,8 @@ impl State {
             let labels = &p["metadata"]["labels"];
             k.0 == "pods" && labels["tiderace.dev/epoch"].is_string() && labels["tiderace.dev/job"] == *job
         });
+        let absent = order_of(&pod).map(|order| order.absent).unwrap_or_default();
+        let others = others.filter(|(key, _)| absent.iter().all(|absent| !key.2.ends_with(&format!("-{}", absent.ordinal))));
         for (_, other) in others.filter(|(_, other)| !(can_rescale(&self.workers, other) && self.workers.is_idle(other))) {
             assert_eq!(other["metadata"]["labels"]["tiderace.dev/epoch"], epoch.to_string(), "two epochs at once");
         }
@@ -200,7 +202,7 @@ impl State {
             return None;
         }
         let requests_cpu = pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] != "0";
-        if self.workers.no_room && requests_cpu {
+        if self.workers.no_room && requests_cpu || self.workers.no_room_for.is_some_and(|name| pod["metadata"]["name"] == name) {
             let why = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available: 3 Insufficient cpu."});
             return Some(json!({"phase": "Pending", "conditions": [why]}));
         }

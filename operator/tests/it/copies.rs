@@ -166,13 +166,13 @@ async fn a_volume_that_can_move_is_kept_and_a_pod_that_tolerates_its_lost_node_s
 }
 
 #[tokio::test]
-async fn a_drained_worker_keeps_its_volume_and_holds_changes_back_until_its_node_is_deleted() {
+async fn a_drained_worker_keeps_its_volume_and_holds_a_rescale_back_until_its_node_is_deleted() {
     let mut world = on_local_disks(3).await;
     let (pods, claims) = (pod_uids(&world.server), claim_uids(&world.server));
     drain(&world.server, 1);
     edit(&world.server, JOBS, "orders", |job| job["metadata"]["annotations"]["tiderace.dev/restart"] = json!("1"));
     assert!(until_reason(&mut world, "Warning", "WorkerUnavailable").await.contains("the restart waits for the pod orders-1"));
-    world.change(copies(3));
+    world.change(json!({"replicas": 2}));
     assert!(until_reason(&mut world, "Ready", "WorkerUnavailable").await.contains("the change waits for the pod orders-1"));
     world.advance(3600);
     world.passes(10).await;
@@ -184,7 +184,7 @@ async fn a_drained_worker_keeps_its_volume_and_holds_changes_back_until_its_node
     assert_eq!((changed(&claims, &claim_uids(&world.server)), events(&world, "WorkerReplaced").len()), (vec![1], 1));
     world.server.state().workers.no_room = false;
     world.until_ready("Running").await;
-    assert_eq!((lineage(&world), &status(&world)["workers"]["copies"]), (1, &json!(3)));
+    assert_eq!((lineage(&world), &status(&world)["workers"]["count"]), (1, &json!(2)));
 }
 
 #[tokio::test]

@@ -52,6 +52,19 @@ async fn pods_that_stay_are_kept_with_volumes_and_with_a_bucket() {
 }
 
 #[tokio::test]
+async fn no_worker_is_stopped_before_all_have_fetched_their_new_vnodes() {
+    let mut world = three_workers(json!({})).await;
+    world.server.state().workers.is_prefetching = true;
+    world.change(json!({"replicas": 4}));
+    let says_so = |job: Value| job["status"]["conditions"].to_string().contains("orders-3 to fetch new vnodes (192 MiB so far)");
+    world.until("it waits", |server| says_so(job(server))).await;
+    world.passes(20).await;
+    assert!(is_running(&world.server) && world.server.state().workers.stopped.is_empty());
+    world.server.state().workers.is_prefetching = false;
+    scale(&mut world, 4).await;
+}
+
+#[tokio::test]
 async fn the_operator_may_die_at_any_write_of_a_rescale() {
     async fn grow_and_shrink(fault: impl FnOnce(usize) -> Fault) -> (World, usize) {
         let mut world = three_workers(json!({})).await;

@@ -1,6 +1,7 @@
 //! The operator from reading to writing, over an API server in memory.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod absent;
 mod admission;
 mod api_server;
 mod autoscale;

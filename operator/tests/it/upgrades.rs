@@ -18,10 +18,10 @@ use crate::snapshot_workers::SNAPSHOTS;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const FIRST: &str = "SELECT 1 GROUP BY a";
-const FITTING: &str = "SELECT 2 GROUP BY a";
+pub const FITTING: &str = "SELECT 2 GROUP BY a";
 const OTHER: &str = "SELECT 1 GROUP BY b";
 
-fn sql(text: &str) -> Value {
+pub fn sql(text: &str) -> Value {
     json!({"sql": {"inline": text}})
 }
 
@@ -686,14 +686,14 @@ async fn the_service_for_clients_follows_the_work_of_worker_0() {
 }
 
 #[tokio::test]
-async fn a_change_waits_while_a_hosted_worker_has_no_node() {
+async fn a_rescale_waits_while_a_hosted_worker_has_no_node() {
     let mut world = new_world();
     world.server.state().workers.ordered.is_shared = true;
     start(&mut world, json!({"replicas": 3, "config": {"checkpoint.directory": "s3://b/orders"}})).await;
     world.server.state().workers.no_room = true;
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-2".into()));
     world.until("hosted", |server| condition(&job(server), "WorkerMissing")["reason"] == "HostedBySurvivor").await;
-    world.change(sql(FITTING));
+    world.change(json!({"replicas": 4}));
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
     assert_eq!((&status(&world)["phase"], &status(&world)["epoch"]), (&json!("Running"), &json!(1)));
     world.server.state().workers.no_room = false;
@@ -714,11 +714,11 @@ async fn with_checkpoints_in_a_bucket_a_lost_worker_is_hosted_and_comes_back() {
 
     // A check's pod would find no node either.
     world.server.state().workers.no_room = true;
-    world.change(sql(FITTING));
+    world.change(json!({"replicas": 4}));
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
     assert!(world.server.names("jobs.batch").is_empty());
     world.server.state().workers.no_room = false;
-    world.change(sql(FIRST));
+    world.change(json!({"replicas": 3}));
 
     world.server.delete(CLAIMS, "work-orders-2");
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-2".into()));

@@ -15,7 +15,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use serde_json::{Value, json};
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StartOrder, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{
+    PlanCheckReply, PlanCheckRequest, PrefetchRequest, RescaleRequest, StartOrder, StatusReply, StopRequest,
+};
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::{Manifest, Rows, StreamingJobSpec};
 use tiderace_operator::certificates::Contents;
@@ -66,6 +68,7 @@ pub struct Process {
     copies: usize,
     is_old: bool,
     can_rescale: bool,
+    prefetch: Option<PrefetchRequest>,
     /// Its termination message if it fails.
     cause: &'static str,
     /// Its order, if it follows one, and the state that it has loaded.
@@ -138,6 +141,12 @@ pub struct Workers {
     pub rescale_in_place: bool,
     /// A pod that refuses to.
     pub refuses_rescale: Option<&'static str>,
+    /// Whether pods are still fetching their new vnodes.
+    pub is_prefetching: bool,
+    /// A pod that finds no node, while others do.
+    pub no_room_for: Option<&'static str>,
+    /// By ordinal, the last claim that a worker had. It stands for the copy of an absent one.
+    last_volumes: BTreeMap<usize, String>,
     handshakes: HashMap<String, Result<(), String>>,
 }
 
@@ -247,6 +256,7 @@ impl Process {
             copies: workers_of(pod).min(spec_of(state, pod).copies() as usize),
             is_old,
             can_rescale: can_rescale(&state.workers, pod) && !is_old,
+            prefetch: None,
             cause: "TR-2002: division by zero",
             order: order_of(pod).filter(|_| state.workers.ordered.is_on && !is_old),
             start: None,
@@ -284,7 +294,7 @@ impl Process {
     fn follow(&mut self, request: &RescaleRequest, now: u64) {
         (self.epoch, self.workers, self.order) = (request.epoch, request.workers as usize, Some(request.order.clone()));
         (self.state, self.started, self.copies) = (WorkerState::Running, now, self.copies.min(self.workers));
-        (self.start, self.drains_since, self.operation_id) = (None, None, None);
+        (self.start, self.drains_since, self.operation_id, self.prefetch) = (None, None, None, None);
     }
 
     fn ordinal(&self) -> usize {
@@ -335,13 +345,21 @@ impl Workers {
     fn follow_order(&mut self, uid: &str, is_drained: bool) {
         let Some((process, order)) = self.processes.get(uid).and_then(|p| Some((p, p.order.clone()?))) else { return };
         let (workers, statements, group) = (process.workers, process.statements.clone(), self.group(&process.job));
-        let is_up = |count: usize| (0..count).all(|n| group.get(n).is_some_and(|uid| self.processes[uid].ordinal() == n));
-        let volumes: Vec<String> = group.iter().filter_map(|uid| self.processes[uid].volume.clone()).collect();
+        let pod_of = |ordinal: usize| group.iter().find(|uid| self.processes[*uid].ordinal() == ordinal);
+        let is_absent = |ordinal: usize| order.absent.iter().any(|absent| absent.ordinal as usize == ordinal);
+        let present = Vec::from_iter((0..workers).filter_map(pod_of).cloned());
+        let first_missing = (0..).find(|ordinal| pod_of(*ordinal).is_none() && !is_absent(*ordinal)).unwrap();
+        let is_up = |count: usize| count <= first_missing;
+        let volume = |ordinal| match pod_of(ordinal) {
+            Some(uid) => self.processes[uid].volume.clone(),
+            None => self.last_volumes.get(&ordinal).filter(|_| is_absent(ordinal)).cloned(),
+        };
+        let volumes: Vec<String> = (0..group.len() + workers).filter_map(volume).collect();
         if process.copies > 1 && is_up(workers) {
             self.ordered.fetch_missing_part(&volumes);
         }
         let pods = if self.ordered.is_done(&order, &volumes) { workers } else { workers.max(order.previous_workers as usize) };
-        let loaded = group.iter().take(workers).map(|uid| self.processes[uid].start.clone()).collect::<Option<Vec<_>>>();
+        let loaded = present.iter().map(|uid| self.processes[uid].start.clone()).collect::<Option<Vec<_>>>();
         let start = match loaded.and_then(|starts| starts.into_iter().next()) {
             Some(_) if !is_up(workers) || volumes.is_empty() || (self.ordered.holds_checkpoints && !is_drained) => return,
             Some(mut start) => {
@@ -357,7 +375,7 @@ impl Workers {
                 start
             }),
         };
-        for uid in &group[..workers] {
+        for uid in &present {
             let process = self.processes.get_mut(uid).unwrap();
             match &start {
                 Ok(start) => process.start = Some(start.clone()),
@@ -394,6 +412,7 @@ impl Workers {
     }
 
     pub fn add(&mut self, pod: &Value, process: Process) {
+        self.last_volumes.extend(process.volume.clone().map(|volume| (process.ordinal(), volume)));
         self.processes.insert(uid(pod), process);
     }
 
@@ -590,8 +609,16 @@ impl State {
             "job": process.job, "epoch": process.epoch, "state": self.workers.state_of(process), "planHash": "sha256:1", "cores": 1, "rowsIn": rows,
             "rowsOut": 2, "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 0, "startedMs": process.started,
             "operationId": process.operation_id, "canRescale": process.can_rescale,
+            "runningSinceMs": (process.workers > 2).then_some(process.started),
+            "prefetch": process.prefetch.as_ref().map(|request| json!({"request": request, "bytes": 50 << 20, "isDone": !self.workers.is_prefetching})),
         });
         Ok(serde_json::from_value(reply).unwrap())
+    }
+
+    fn prefetch(&mut self, target: &Target, request: &PrefetchRequest) -> Result<(), CallError> {
+        let uid = self.reach(target)?;
+        self.workers.processes.get_mut(&uid).unwrap().prefetch = Some(request.clone());
+        Ok(())
     }
 
     fn rescale(&mut self, target: &Target, request: &RescaleRequest) -> Result<(), CallError> {
@@ -603,7 +630,8 @@ impl State {
         let recorded = pod["metadata"]["annotations"]["tiderace.dev/rescale"].as_str().map(serde_json::from_str);
         let recorded: Option<RescaleRequest> = recorded.transpose().unwrap();
         assert_eq!(recorded.as_ref(), Some(request), "a restart of the container would undo the rescale");
-        let runs = |other: &Process| matches!(other.state, WorkerState::Running | WorkerState::Draining);
+        let is_absent = |other: &Process| request.order.absent.iter().any(|absent| absent.ordinal as usize == other.ordinal());
+        let runs = |other: &Process| matches!(other.state, WorkerState::Running | WorkerState::Draining) && !is_absent(other);
         assert!(!self.workers.processes.values().any(|other| other.epoch < request.epoch && runs(other)), "two epochs at once");
         let process = self.workers.processes.get_mut(&id).unwrap();
         if self.workers.refuses_rescale == Some(process.name.as_str()) {
@@ -799,6 +827,10 @@ impl worker_client::WorkerApi for ApiServer {
             let read = if state.workers.rows_move { state.now_ms() / 100 } else { 3 };
             Ok(Progress { rows: Rows { read, written: 2, dropped: 0 }, lag: None })
         })
+    }
+
+    fn prefetch<'a>(&'a self, target: &'a Target, request: &'a PrefetchRequest) -> Call<'a, ()> {
+        self.call(target.address, |state| state.prefetch(target, request))
     }
 
     fn rescale<'a>(&'a self, target: &'a Target, request: &'a RescaleRequest) -> Call<'a, ()> {

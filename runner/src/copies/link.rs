@@ -14,7 +14,7 @@ use super::message::{self, Listing, Operation, Reply, Request};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a round waits for the remaining workers once it has enough answers.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Reaches the [`Copies`] of other workers.
 pub trait Transport: fmt::Debug + Send + Sync {

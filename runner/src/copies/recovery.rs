@@ -67,6 +67,13 @@ impl Copies {
         self.finish(recover())
     }
 
+    /// Makes this worker's copy of an absent worker's volume current, for a start that runs that worker here.
+    pub fn recover_absent(&self, seat: usize, transport: &dyn Transport, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        let claimed = claim::claim(&Link { copies: self, transport, seat, generation: 0, is_cancelled }, Own::Trusted);
+        self.set_wait(seat, None);
+        claimed.map(|_| self.end_use(seat)).map_err(|trouble| trouble.diagnostic(seat))
+    }
+
     /// Waits while another worker runs this one's seat and has not brought this volume up to date, so that the job doesn't stop
     /// for that long.
     pub(crate) fn wait_for_repair(

@@ -80,6 +80,8 @@ impl Runner<'_> {
                     thread::sleep(IDLE_POLL_INTERVAL);
                 }
             }
+            // The lease of an absent worker may come at once, and whoever gets it looks for the markers of all others.
+            failover.into_iter().filter(|_| !group.has_stopped_takeovers()).for_each(|failover| failover.output.mark());
             group.announce();
             let probe = |failover: &Failover<'_>| match failover.mirror {
                 Some(mirror) => mirror.probe(),
@@ -243,9 +245,9 @@ impl Membership for LeaseHolder<'_> {
         });
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
         // The workers in this process share its memory and its CPUs.
-        let (mut options, shares) = (runner.options.clone(), self.joined_with.numbers.len());
-        (options.memory_bytes, options.pin) =
-            (member.state_bytes(&options, &self.joined_with) / shares, options.pin && shares == 1);
+        let (mut options, workers) = (runner.options.clone(), self.joined_with.numbers.keys().copied());
+        options.pin &= workers.len() == 1;
+        options.memory_bytes = member.group.absent.share(member.state_bytes(&options, &self.joined_with), ordinal, workers);
         let run =
             (!runner.stop.is_requested()).then(|| runner::start(Arc::new(plan), options, Some(worker), events)).transpose()?;
         if let Some(run) = run.as_ref().filter(|_| ordinal == member.group.ordinal) {
@@ -293,7 +295,9 @@ impl Membership for LeaseHolder<'_> {
             RunEnd::Failed(error)
                 if matches!(error.code, Code::MemoryExceeded | Code::InvalidConfig) && before.numbers.len() > 1 =>
             {
-                group.pause_takeovers(&error);
+                if !group.absent.raise_share(ordinal) {
+                    group.pause_takeovers(&error);
+                }
                 "the state of several workers does not fit into the memory of one".to_owned()
             }
             RunEnd::Failed(error)

@@ -1,5 +1,6 @@
 //! A worker's membership in its job's Raft group, as a local process or in a pod.
 
+mod absent;
 mod certificates;
 mod leases;
 mod maintenance;
@@ -10,15 +11,18 @@ mod self_check;
 mod standby;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::sync::lock;
 use tiderace_cluster::{Config, CopyStore as _, Node, PeerStatus, Status};
 use tiderace_protocol::{Outcome, Phase, State, StopReason};
 use tiderace_runtime::runtime::{Job, WarmState};
 
+pub use self::absent::{Absent, PreparedBucket};
 pub use self::certificates::Pem;
 use self::leases::Takeovers;
 pub use self::member::{Failover, Member};
@@ -60,6 +64,9 @@ pub struct Group {
     /// The current run of this process's own worker.
     own_job: Mutex<Weak<Job>>,
     warm: Arc<WarmState>,
+    /// The checkpoint folders of the lost workers that this process runs.
+    volumes: Mutex<BTreeMap<usize, PathBuf>>,
+    absent: Absent,
     pub ordinal: usize,
     pub workers: usize,
 }
@@ -106,6 +113,8 @@ impl Group {
             takeovers,
             own_job: Mutex::default(),
             warm: Arc::default(),
+            volumes: Mutex::default(),
+            absent: Absent::default(),
             ordinal,
             workers,
         })
@@ -117,6 +126,12 @@ impl Group {
         Self { warm, ..self }
     }
 
+    /// Tells it of the workers that were absent from the start.
+    #[must_use]
+    pub fn with_absent(self, absent: Absent) -> Self {
+        Self { absent, ..self }
+    }
+
     fn node(&self) -> Arc<Node> {
         self.node.get()
     }
@@ -124,6 +139,11 @@ impl Group {
     /// `None` unless the job keeps copies.
     pub fn copies(&self) -> Option<&Arc<Copies>> {
         self.copies.as_ref().filter(|copies| copies.wanted() > 1)
+    }
+
+    /// The checkpoint folder of a lost worker, while this process runs it.
+    pub fn volume_of(&self, worker: usize) -> Option<PathBuf> {
+        lock(&self.volumes).get(&worker).cloned()
     }
 
     fn has_copy_of(&self, worker: usize) -> bool {

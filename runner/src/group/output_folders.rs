@@ -47,10 +47,17 @@ impl OutputFolders {
         private.map_or(Ok(()), |(sink, folder)| Err(not_shared(sink, folder, "which is each worker's own")))
     }
 
-    /// Fails unless every folder has the markers of all workers.
-    pub(super) fn check_markers(&self) -> Result<(), Diagnostic> {
+    /// Fails unless every folder has the markers of all workers. One that the `group` has formed without may not have run in this epoch,
+    /// so an earlier marker counts for it; and it gets one if the start was ordered to go on without it.
+    pub(super) fn check_markers(&self, group: &Group) -> Result<(), Diagnostic> {
         for (sink, folder) in &self.folders {
-            if let Some(other) = (0..self.workers).find(|worker| !self.has_marker(folder, *worker)) {
+            let has_earlier = |worker: usize| {
+                let mark = || group.node().is_ordered_absent(worker) && replace_file(folder, &self.marker(worker), b"").is_ok();
+                folder.join(self.marker(worker)).exists() || mark()
+            };
+            let is_missing =
+                |worker: &usize| !(self.has_marker(folder, *worker) || group.node().was_absent(*worker) && has_earlier(*worker));
+            if let Some(other) = (0..self.workers).find(is_missing) {
                 let marker = self.marker(other);
                 let why = format!("which worker {} does not share with worker {other} (it has no file {marker})", self.ordinal);
                 return Err(not_shared(sink, folder, &why));

@@ -2,16 +2,18 @@
 //!
 //! Such a worker never ends the process. If it fails, the process gives up its lease, and the job waits as without failover.
 
+use std::path::PathBuf;
 use std::thread::{self, Scope};
 
 use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::sync::lock;
 use tiderace_runtime::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_runtime::runtime::restore::worker_volume;
 use tiderace_runtime::runtime::{JobOptions, Worker};
 
 use super::leases::Leases;
 use super::member::LeaseHolder;
-use super::{Failover, Group, Member};
+use super::{Failover, Group, Member, PreparedBucket};
 use crate::runner::IDLE_POLL_INTERVAL;
 use crate::{RunEnd, Runner, StopSignal};
 
@@ -69,19 +71,27 @@ fn take_over(
     ordinal: usize,
     identity: &mut Option<((u64, u64), Worker)>,
 ) -> Result<()> {
-    failover.output.check_markers()?;
+    let group = member.group;
+    failover.output.check_markers(group)?;
     let location = failover.mirror.map(|mirror| location_of(mirror.path()));
     let source = location.as_ref().map_or_else(|| "its copies".to_owned(), |location| location.display().to_string());
     tracing::warn!("worker {ordinal} is lost: taking over from it, with its state from {source}");
     let (work, workers) = (failover.work.join(DIRECTORY), member.group.workers);
-    let mirror = location.map(|location| WorkingDirectory::of_worker(&location, &work, workers, ordinal, &log)).transpose()?;
+    let (prepared, refresh) = group.absent.take_bucket(ordinal).map(|bucket| (bucket.mirror, bucket.refresh)).unzip();
+    let download = |location: PathBuf| WorkingDirectory::of_worker(&location, &work, workers, ordinal, &log);
+    let mirror = prepared.map(Ok).or_else(|| location.map(download)).transpose()?;
     if let Some(checkpoints) = &mut options.checkpoints {
         let in_bucket = mirror.as_ref().map(|mirror| worker_volume(mirror.path(), ordinal));
         let in_copy = || member.group.copies().map(|copies| copies.path_of(ordinal, &checkpoints.directory));
         checkpoints.directory = in_bucket.or_else(in_copy).ok_or_else(|| Diagnostic::internal("a failover has no source"))?;
+        lock(&group.volumes).insert(ordinal, checkpoints.directory.clone());
     }
     let ended = {
-        let mut catch_up = |_: &Leases| mirror.iter().try_for_each(|mirror| mirror.catch_up(true, &log));
+        let mut catch_up = |_: &Leases| {
+            let Some(mirror) = &mirror else { return Ok(()) };
+            mirror.catch_up(true, &log)?;
+            refresh.as_ref().map_or(Ok(()), |refresh| refresh(mirror))
+        };
         let mut holder = LeaseHolder::new(member, ordinal, mirror.as_ref(), &mut catch_up);
         holder.identity = identity.take();
         let ended = Runner::new(options, &StopSignal::default()).run(&mut holder, &mut *(failover.events_of)(ordinal));
@@ -96,8 +106,14 @@ fn take_over(
         if let RunEnd::Failed(error) = end { Err(error) } else { Ok(()) }
     });
     tracing::info!("no longer running worker {ordinal}");
-    if let Some(Err(error)) = mirror.map(WorkingDirectory::remove) {
-        tracing::warn!("cannot remove the copy of worker {ordinal}'s state: {}", error.message);
+    lock(&group.volumes).remove(&ordinal);
+    match (mirror, refresh.filter(|_| !group.state().has_checkpointed)) {
+        (Some(mirror), Some(refresh)) => group.absent.keep_bucket(ordinal, PreparedBucket { mirror, refresh }),
+        (mirror, _) => {
+            if let Some(Err(error)) = mirror.map(WorkingDirectory::remove) {
+                tracing::warn!("cannot remove the copy of worker {ordinal}'s state: {}", error.message);
+            }
+        }
     }
     result
 }

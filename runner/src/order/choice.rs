@@ -16,11 +16,11 @@ use tiderace_crds::admin::v1::{self, CHECKPOINT_FORMAT, RestoreOrder, StartOrder
 use tiderace_planner::plan::{Edition, OperatorVerdict, Planner, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 use tiderace_runtime::runtime::remote::{Say, WorkingDirectory};
 use tiderace_runtime::runtime::restore::{self, Migration, Request, Scratch, Shape, StoredCheckpoint, Target};
-use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint};
+use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, is_of_tables};
 
 use super::changes::{self, ALL_OPERATORS, OPERATORS_MAX};
 use super::{Gathered, StartRecord, Volumes, hash_of, newest_snapshot, rank};
-use crate::first_error;
+use crate::{first_error, workers_text};
 
 /// The format of checkpoints of releases that had a single worker.
 const RELEASED_FORMAT: u32 = 2;
@@ -36,6 +36,8 @@ pub struct Outcome {
     pub reopens_finished: bool,
     /// The format of the job's newest checkpoint before this start.
     pub format: Option<u32>,
+    /// The workers that own no vnodes.
+    pub idle_workers: Vec<usize>,
 }
 
 /// How the checkpoint directory compares with that of the revision that ran last.
@@ -63,6 +65,10 @@ pub struct Starting<'a> {
     pub secrets: &'a Secrets,
     pub planner: Planner,
     pub shape: Shape,
+    /// The workers whose vnodes the others share, ascending.
+    pub absent: Vec<usize>,
+    /// The number of workers, with those that only hand over their state.
+    pub pods: usize,
     pub scratch: Scratch,
     /// For a checkpoint that doesn't record its SQL.
     pub previous: Option<PreviousJob>,
@@ -103,6 +109,8 @@ struct Chosen<'a> {
     has_replaced_state: bool,
     /// The plan of `stored`, if none of its state is used.
     discarded: Option<tiderace_planner::plan::JobPlan>,
+    /// Fetches the tables of `stored`, if that is a savepoint.
+    fetch_savepoint: Option<&'a dyn Fn() -> Result<(), Diagnostic>>,
 }
 
 impl Outcome {
@@ -127,6 +135,7 @@ impl Found {
             started: self.resumed(order),
             reopens_finished: false,
             format: Some(CHECKPOINT_FORMAT),
+            idle_workers: self.stored.idle_workers(),
         }
     }
 
@@ -188,7 +197,7 @@ impl Starting<'_> {
     /// Chooses and prepares the state for all workers.
     pub fn decide(&self, volumes: &dyn Volumes) -> Result<Outcome, Diagnostics> {
         let ranked = match self.mirror {
-            Some(mirror) => mirror.download_for_start(self.progress).map(|()| vec![(0, String::new())])?,
+            Some(mirror) => mirror.download_for_start(self.pods, self.progress).map(|()| vec![(0, String::new())])?,
             None => volumes.folders()?,
         };
         let (ranks, folders): (Vec<i64>, Vec<String>) = ranked.into_iter().unzip();
@@ -311,7 +320,7 @@ impl Starting<'_> {
         let mut started = found.resumed(self.order);
         started.is_committed = is_done;
         if !is_done {
-            self.describe(&mut started, &found.stored, &planned.verdicts);
+            self.describe(&mut started, &found.stored, &planned);
         }
         if let Some(left) = left {
             (started.changes, started.dropped, started.pin) = (left.changes, left.dropped, left.pin);
@@ -335,6 +344,7 @@ impl Starting<'_> {
                 && found.is_same_job
                 && found.start.as_ref().is_some_and(|start| start.has_replaced_state),
             discarded: None,
+            fetch_savepoint: None,
         })
     }
 
@@ -380,6 +390,7 @@ impl Starting<'_> {
             is_new_job: stored.is_some(),
             has_replaced_state: replaced.is_some(),
             discarded: discarded.map(|(plan, _)| plan),
+            fetch_savepoint: None,
         })
     }
 
@@ -414,7 +425,7 @@ impl Starting<'_> {
             }
             None => order.uri.clone(),
         };
-        let savepoint = Savepoint::open(&volumes.savepoint(uri)?, self.progress)?;
+        let savepoint = Savepoint::open_part(&volumes.savepoint(uri)?, &|path| !is_of_tables(path), self.progress)?;
         let stored = savepoint.checkpoint();
         let (mode, effect) = match order.mode {
             v1::RestoreMode::Continue => (RestoreMode::Continue, ""),
@@ -431,7 +442,7 @@ impl Starting<'_> {
         let message = format!("restored checkpoint {} from {uri}", stored.version());
         let mut started = StartedFrom::new(&self.order.id, StartSource::Savepoint, message);
         (started.checkpoint, started.uri) = (Some(stored.version()), Some(uri.clone()));
-        self.describe(&mut started, stored, &planned.verdicts);
+        self.describe(&mut started, stored, &planned);
         started.message += effect;
         let (folder, fresh);
         let (folder, gathered) = match own {
@@ -455,6 +466,7 @@ impl Starting<'_> {
             is_new_job: mode != RestoreMode::Continue,
             has_replaced_state: false,
             discarded: None,
+            fetch_savepoint: Some(&|| volumes.fetch_savepoint_tables()),
         };
         let with_hint = |error: Diagnostic| if error.code == Code::OutputRepeats { error.hint(RESTORE_HINT) } else { error };
         self.prepare(chosen).map_err(|errors| Diagnostics(errors.0.into_iter().map(with_hint).collect()))
@@ -480,15 +492,20 @@ impl Starting<'_> {
     }
 
     /// Adds what the start does to the state of `stored`.
-    fn describe(&self, started: &mut StartedFrom, stored: &StoredCheckpoint, verdicts: &[OperatorVerdict]) {
+    fn describe(&self, started: &mut StartedFrom, stored: &StoredCheckpoint, planned: &RestorePlan) {
+        let verdicts = &planned.verdicts;
         (started.changes, started.dropped) = (changes::changes(verdicts, self.secrets), changes::dropped(verdicts));
         let (from, to) = (stored.shape(), self.shape);
         if (from.workers, from.cores) != (to.workers, to.cores) {
             started.message += &format!(", rescaled from {from} to {to}");
-            if let Some(moved) = restore::vnodes_changing_workers(stored, to).filter(|_| from.workers != to.workers) {
-                started.moved_vnodes = Some(moved as u32);
-                started.message += &format!(", which moves {moved} of {} vnodes to other workers", to.max_parallelism);
-            }
+        }
+        if !self.absent.is_empty() {
+            started.message += &format!(", without {}", workers_text(&self.absent));
+        }
+        let moved = restore::vnodes_changing_workers(stored, &planned.plan.graph, to, &self.absent);
+        if let Some(moved) = moved.filter(|moved| *moved > 0) {
+            started.moved_vnodes = Some(moved as u32);
+            started.message += &format!(", which moves {moved} of {} vnodes to other workers", to.max_parallelism);
         }
         if !started.dropped.is_empty() {
             started.message += &format!(", without the state of `{}`", started.dropped.join("`, `"));
@@ -519,8 +536,14 @@ impl Starting<'_> {
     }
 
     fn prepare(&self, chosen: Chosen<'_>) -> Result<Outcome, Diagnostics> {
-        let Chosen { folder, gathered, stored, planned, mut started, is_new_job, has_replaced_state, discarded } = chosen;
+        let Chosen { folder, gathered, stored, planned, mut started, is_new_job, has_replaced_state, discarded, fetch_savepoint } =
+            chosen;
+        // Otherwise the other workers would plan by other rules, or for no stored state.
+        let can_plan_again = !started.is_committed && discarded.is_none();
         let (plan, mut migration): (_, Migration) = planned.into_parts();
+        // A conversion that is refused must be so here, while another state can still be chosen.
+        let has_fallback = self.order.state != StatePolicy::Keep && fetch_savepoint.is_none();
+        let can_plan_again = can_plan_again && !(has_fallback && migration.converts());
         if let Some(discarded) = discarded {
             migration.old = Some(discarded.graph);
         }
@@ -559,6 +582,9 @@ impl Starting<'_> {
             (None, None) => return Err(Diagnostic::internal("a start has no directory").into()),
         };
         target.new_job = is_new_job;
+        // Other workers may have resumed by themselves, with the owners that the order has chosen before.
+        let chosen = stored.filter(|stored| started.is_committed && stored.shape() == self.shape);
+        target.idle_workers = chosen.map_or_else(|| self.absent.clone(), StoredCheckpoint::idle_workers);
         target.allows_stale_rows = started.source == StartSource::Savepoint
             && self.order.restore.as_ref().is_some_and(|restore| restore.allow_stale_rows);
         let plan_again = || planner.plan(self.sql).map(|plan| plan.graph).map_err(first_error);
@@ -568,11 +594,12 @@ impl Starting<'_> {
         (request.fetch_outboxes, request.exporters) = (&fetch_outboxes, gathered.and_then(Gathered::exporters));
         request.progress = self.progress;
         request.is_cancelled = self.is_cancelled;
-        request.fetch = &fetch;
+        (request.fetch, request.can_plan_again) = (fetch_savepoint.unwrap_or(&fetch), can_plan_again);
         let prepared = restore::prepare(request, &target)?;
         // Staged state of a finished job must be committed too, or it would still need the volumes that it came from.
         let reopens_finished = prepared.reopens_finished || prepared.is_staged;
-        Ok(Outcome { folder: folder.to_owned(), record: migration.record, started, reopens_finished, format: None })
+        let (folder, idle_workers) = (folder.to_owned(), prepared.idle_workers);
+        Ok(Outcome { folder, record: migration.record, started, reopens_finished, format: None, idle_workers })
     }
 }
 

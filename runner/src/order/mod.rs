@@ -25,8 +25,13 @@ pub trait Volumes {
     /// Repeats `poll` until it is true; fails if the worker is asked to stop first.
     fn wait_for(&self, what: &str, poll: &mut dyn FnMut() -> Result<bool>) -> Result<()>;
 
-    /// Fetches a savepoint, and returns its folder.
+    /// Fetches a savepoint, at least without its tables, and returns its folder.
     fn savepoint(&self, uri: &str) -> Result<PathBuf>;
+
+    /// Adds the tables to that savepoint.
+    fn fetch_savepoint_tables(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// One folder of all workers.

@@ -91,6 +91,8 @@ pub fn prepare(deployment: Deployment, planner: Planner, order_id: u64) -> Resul
         secrets: &Secrets::default(),
         planner,
         shape: Shape::new(workers, workers * layout.cores_each, layout.max_parallelism),
+        absent: Vec::new(),
+        pods: workers,
         scratch: Scratch::new(1 << 30, None),
         previous: None,
         moved: Move::None,

@@ -34,7 +34,7 @@ mod wal;
 
 pub use checkpoint::{
     Checkpoint, CheckpointError, CheckpointWriter, Checkpoints, Image, ImportWriter, LoadedShard, Part, export_chunk,
-    read_checkpoint, read_import, vnode_of,
+    export_manifest, read_checkpoint, read_import, vnode_of,
 };
 pub use checkpoint_store::{
     CheckpointStore, CheckpointStoreError, Created, DirectoryStore, ObjectCheckpointStore, STORED_FILE_BYTES_MAX, publish,

@@ -110,6 +110,7 @@ const SUMMARY: &str = "\
   - [Descriptors](design/descriptors.md)
   - [Restoring](design/restore.md)
   - [Rescaling](design/rescaling.md)
+  - [Absent workers](design/absent-workers.md)
   - [Object stores](design/object-stores.md)
   - [Clients and TLS](design/clients.md)
   - [Connector traits](design/connectors.md)

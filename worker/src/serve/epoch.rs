@@ -185,11 +185,7 @@ fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership:
     let ended = match membership.role() {
         Role::Worker => runs::run_job(host, file, arguments, membership, orders),
         Role::Donor => setup::donate(host, file, arguments, &membership, orders),
-        Role::Spare => {
-            tracing::info!(job = file.name, "this pod is not a worker yet; waiting for the job to be rescaled");
-            setup::stay_idle(host);
-            Ok(())
-        }
+        Role::Spare => setup::be_spare(host, file, arguments, orders),
     };
     let is_interruption = |problem: &Problem| {
         [Code::RunInterrupted, Code::CheckpointStoreUnavailable].iter().any(|code| problem.code == code.to_string())

@@ -21,7 +21,7 @@ pub(crate) mod http;
 mod log;
 mod machines;
 mod peers;
-mod rescale;
+pub(crate) mod rescale;
 mod runs;
 mod secrets;
 mod setup;

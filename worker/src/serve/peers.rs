@@ -9,13 +9,14 @@ use tiderace_crds::admin::{ClusterStatus, PeerStatus};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_protocol::{Outcome, State, StopReason};
 use tiderace_runner::copies::Copies;
-use tiderace_runner::group::{self, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Group};
+use tiderace_runner::group::{self, Absent, COPIES_FAILOVER_TIMEOUT, COPIES_LINK_TIMEOUT, FAILOVER_TIMEOUT, Group};
 
 use super::host::Host;
 use super::http::listener;
 use super::http::tls::Certificates;
 use super::start::Start;
 use crate::cli::args::ServeArgs;
+use crate::transfer::Hosts;
 
 /// Stands for a worker's ordinal in `--peers`.
 const PLACEHOLDER: &str = "{ordinal}";
@@ -84,14 +85,15 @@ impl Membership {
     }
 
     /// Starts this worker's Raft node. `checkpoint` is the newest on its volume, and `is_remote` says that a bucket has them all.
+    /// `hosts` are those of the `absent` workers.
     pub fn join(
         &mut self,
         host: &Host,
         start: &Start,
         work: &Path,
-        checkpoint: u64,
-        is_remote: bool,
+        (checkpoint, is_remote): (u64, bool),
         copies: Arc<Copies>,
+        (hosts, absent): (Hosts, Absent),
     ) -> Result<Arc<Group>, Diagnostic> {
         let has_copies = copies.wanted() > 1;
         let link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
@@ -100,7 +102,8 @@ impl Membership {
         config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
         config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
-        let group = Arc::new(Group::start(config, Some(copies))?.with_warm_state(host.warm.clone()));
+        config.absent = hosts;
+        let group = Arc::new(Group::start(config, Some(copies))?.with_warm_state(host.warm.clone()).with_absent(absent));
         host.set_group(group.clone());
         Ok(group)
     }

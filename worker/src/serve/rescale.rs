@@ -1,17 +1,24 @@
 //! A rescale changes what the pod's flags say, for the rest of the pod's life.
 
 use tiderace_crds::admin::WORKERS_MAX;
-use tiderace_crds::admin::v1::{RESCALE_VARIABLE, RescaleRequest};
+use tiderace_crds::admin::v1::{AbsentWorker, RESCALE_VARIABLE, RescaleRequest};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
 use crate::cli::args::ServeArgs;
+use crate::transfer::problem_with;
 
 /// Why no worker can follow `request`, if so.
 pub(super) fn fault_of(request: &RescaleRequest) -> Option<String> {
-    if !(1..=WORKERS_MAX).contains(&request.workers) {
-        return Some(format!("expected 1 to {WORKERS_MAX} workers, found {}", request.workers));
+    let has_no_id = || request.order.id.is_empty().then(|| "its order has no id".to_owned());
+    fault_of_size(request.workers, &request.order.absent).or_else(has_no_id)
+}
+
+/// Why no job can have these workers, if so.
+pub(crate) fn fault_of_size(workers: u32, absent: &[AbsentWorker]) -> Option<String> {
+    if !(1..=WORKERS_MAX).contains(&workers) {
+        return Some(format!("expected 1 to {WORKERS_MAX} workers, found {workers}"));
     }
-    request.order.id.is_empty().then(|| "its order has no id".to_owned())
+    problem_with(absent, workers as usize)
 }
 
 /// The rescale that came before this process started.

@@ -10,8 +10,10 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote};
-use tiderace_engine::runtime::restore::Shape;
+use tiderace_engine::runtime::restore::{Shape, worker_volume};
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions, ViewFeed, find_checkpoint, remove_finished};
+use tiderace_runner::copies::Copies;
+use tiderace_runner::group::Absent;
 use tiderace_runner::job_options;
 use tiderace_runner::order::hash_of;
 
@@ -29,7 +31,7 @@ use crate::job::planning::{self, Demand, Given};
 use crate::job::slots::Slots;
 use crate::job::{checkpoints, machine, plan_check, pod_memory, secret_files};
 use crate::serving::{Resources, ingest};
-use crate::transfer::{Checkpoints, Transfer};
+use crate::transfer::{Checkpoints, Transfer, problem_with};
 
 /// How often a pod that is not a worker checks whether it is asked to stop.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,6 +56,9 @@ pub(super) fn order_of(arguments: &ServeArgs) -> Result<Option<StartOrder>, Diag
     };
     let Some(text) = arguments.start_order.as_deref().filter(|text| !text.is_empty()) else { return Ok(None) };
     let order: StartOrder = serde_json::from_str(text).map_err(|error| invalid(&error))?;
+    if let Some(why) = problem_with(&order.absent, arguments.workers.into()) {
+        return Err(invalid(&why));
+    }
     if order.id.is_empty() { Err(invalid(&"it has no id")) } else { Ok(Some(order)) }
 }
 
@@ -81,6 +86,7 @@ pub(super) struct Context<'a> {
     pub shape: Shape,
     /// For the state of this worker.
     pub budget_bytes: usize,
+    pub copies: Arc<Copies>,
 }
 
 /// The state that a process has found.
@@ -92,6 +98,7 @@ pub(super) struct Located {
     pub mirror: Option<WorkingDirectory>,
     /// Set if each run must fetch the prepared start again. A bucket doesn't keep it, so worker 0 prepares another when it restarts.
     pub repeat: Option<Arc<Transfer>>,
+    pub absent: Absent,
 }
 
 impl Context<'_> {
@@ -186,13 +193,15 @@ impl<'a> Setup<'a> {
         let order =
             orders.order.clone().or_else(|| implied_order(start, &arguments.work_directory, directory.as_deref()?, workers));
         let shape = Shape::new(workers, workers * cores, file.max_parallelism);
-        let context = Context { host, file, arguments, start, given, ordinal, shape, budget_bytes };
+        let context = Context { host, file, arguments, start, given, ordinal, shape, budget_bytes, copies: copies.clone() };
         let located = match &order {
             Some(order) => ordered::locate(&context, order, &orders.transfer, &first, directory.as_deref(), has_ended),
             None => unordered::locate(&context, directory.as_deref()),
         };
         host.set_waiting(None);
-        let Located { planner, plan, checkpoints, mirror, repeat } = located?;
+        let Located { planner, plan, checkpoints, mirror, repeat, absent } = located?;
+        orders.transfer.set_job(planner.clone(), &file.sql);
+        allow_prefetch(&orders.transfer, &plan, budget_bytes);
         for rule in plan.withheld_rules().iter().filter(|_| checkpoints.is_some()) {
             tracing::warn!(version = %plan.version(), withheld_rule = %rule, "resuming with the plan version of the checkpoint");
         }
@@ -221,7 +230,8 @@ impl<'a> Setup<'a> {
                 log_resume_point(found.version, found.time_us, found.finished);
             }
             let version = found.map_or(0, |found| found.version);
-            membership.join(host, start, &arguments.work_directory, version, mirror.is_some(), copies).map_err(one)?;
+            let (stored, absent) = ((version, mirror.is_some()), (orders.transfer.absent(), absent));
+            membership.join(host, start, &arguments.work_directory, stored, copies, absent).map_err(one)?;
         }
 
         let mut options = job_options(&plan, &file.name, cores, file.max_parallelism);
@@ -259,9 +269,7 @@ impl<'a> Setup<'a> {
                 (*planner, *before) = (planner.clone().secrets(now.clone()), now);
             }
         }
-        let is_committed = host.started_from().is_some_and(|started| started.is_committed);
-        let repeated = self.repeat.as_ref().zip(self.mirror.as_ref()).filter(|_| !is_committed);
-        repeated.map_or(Ok(()), |(transfer, mirror)| transfer.follow_in_bucket(mirror.path()).map(drop))
+        self.repeat.as_ref().zip(self.mirror.as_ref()).map_or(Ok(()), |(transfer, mirror)| transfer.follow_again(mirror.path()))
     }
 
     pub fn plan(&self) -> Result<JobPlan, Diagnostic> {
@@ -294,17 +302,40 @@ pub(super) fn donate(
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
     copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
-    let directory = if is_remote(directory) { Path::new(checkpoints::DIRECTORY_DEFAULT) } else { directory };
-    orders.transfer.donate(&folders::base(&arguments.work_directory, directory, membership.ordinal(), membership.workers()));
+    let (work, ordinal, workers) = (&arguments.work_directory, membership.ordinal(), membership.workers());
+    let say = |text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
+    let download = is_remote(directory).then(|| WorkingDirectory::of_worker(directory, work, workers, ordinal, &say));
+    let download = download.transpose().map_err(one)?;
+    match &download {
+        Some(download) => orders.transfer.donate_download(&worker_volume(download.path(), ordinal)),
+        None => orders.transfer.donate(&folders::base(work, directory, ordinal, workers)),
+    }
+    host.set_waiting(None);
     tracing::info!(job = file.name, "this pod is no longer a worker; serving its checkpoints to the others");
     stay_idle(host);
     Ok(())
 }
 
+/// Waits for the rescale that makes this pod a worker.
+pub(super) fn be_spare(host: &Host, file: &JobFile, arguments: &ServeArgs, orders: &Orders) -> Result<(), Problems> {
+    let given = Given { secrets: read_secrets(host, &arguments.secrets_directory, file)?, ..Given::default() };
+    let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
+    allow_prefetch(&orders.transfer, &plan, pod_memory::budget_bytes(&plan, file, machine::memory_available_bytes()));
+    tracing::info!(job = file.name, "this pod is not a worker yet; waiting for the job to be rescaled");
+    stay_idle(host);
+    Ok(())
+}
+
+/// State that may spill is always loaded from its files.
+fn allow_prefetch(transfer: &Transfer, plan: &JobPlan, budget_bytes: usize) {
+    transfer.set_prefetch_budget(if plan.settings.state_directory.is_some() { 0 } else { budget_bytes });
+}
+
 /// Keeps a pod that is not a worker ready, until the process is asked to stop.
-pub(super) fn stay_idle(host: &Host) {
+fn stay_idle(host: &Host) {
     host.set_donor();
     host.warm.clear();
+    host.warm.clear_prefetched();
     host.set_idle();
     while !host.is_asked_to_stop() && host.threads.pause(IDLE_POLL_INTERVAL) {
         host.set_idle();

@@ -13,15 +13,14 @@ use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 use tiderace_engine::error::{Code, Diagnostic, Result};
-use tiderace_engine::runtime::remote::is_remote;
-use tiderace_engine::runtime::restore::{StoredCheckpoint, worker_volume};
-use tiderace_engine::runtime::savepoint::{VolumePart, download_savepoint, newest_on_volume};
+use tiderace_engine::runtime::restore::{RewriteStep, StoredCheckpoint, worker_volume};
+use tiderace_engine::runtime::savepoint::{Outline, VolumePart, is_of_tables, newest_on_volume};
 use tiderace_protocol::Checkpoint;
 use tiderace_runner::order;
 use tiderace_storage::create_directory;
 
-use super::client::{Client, Server};
 use super::files::{self, Listing, START_FOLDER, failed};
+use super::savepoints::SavepointSource;
 use super::start::Delivery;
 use super::wait::{Fault, Watcher};
 use super::{Transfer, lock, routes};
@@ -42,6 +41,8 @@ pub(super) enum Selection {
     Outboxes,
     /// The same, and the tables of its cores.
     Tables(Checkpoint),
+    /// What it has for a worker in a step of a rewrite.
+    Rewritten(RewriteStep, usize),
 }
 
 /// Tells whether a file has changed: its inode and its modification time.
@@ -64,6 +65,8 @@ pub(crate) struct Lead<'a> {
     started: Option<(String, usize)>,
     /// By folder.
     gathered: Mutex<BTreeMap<String, Arc<Volumes>>>,
+    /// The savepoint that it restores.
+    savepoint: Arc<Mutex<Option<SavepointSource>>>,
 }
 
 /// One checkpoint folder of all volumes.
@@ -83,11 +86,16 @@ struct Gathered<'a> {
     transfer: &'a Transfer,
     volumes: Arc<Volumes>,
     is_bucket: bool,
+    savepoint: Arc<Mutex<Option<SavepointSource>>>,
 }
 
 impl<'a> Lead<'a> {
     pub(super) fn of_volumes(transfer: &'a Transfer, base: &'a Path, started: Option<(String, usize)>) -> Self {
-        Self { transfer, base, is_bucket: false, started, gathered: Mutex::default() }
+        Self { transfer, base, is_bucket: false, started, gathered: Mutex::default(), savepoint: Arc::default() }
+    }
+
+    pub(super) fn savepoint_source(&self) -> Option<SavepointSource> {
+        lock(&self.savepoint).clone()
     }
 
     pub(super) fn of_bucket(transfer: &'a Transfer, root: &'a Path) -> Self {
@@ -104,7 +112,7 @@ impl<'a> Lead<'a> {
     fn remember(&self, volumes: Volumes) -> Gathered<'a> {
         let volumes = Arc::new(volumes);
         lock(&self.gathered).insert(volumes.folder.clone(), volumes.clone());
-        Gathered { transfer: self.transfer, volumes, is_bucket: self.is_bucket }
+        Gathered { transfer: self.transfer, volumes, is_bucket: self.is_bucket, savepoint: self.savepoint.clone() }
     }
 
     /// Moves what was written for the other workers in `folder` to `target_of` each, and removes copies that are no longer needed.
@@ -139,7 +147,7 @@ impl order::Volumes for Lead<'_> {
     fn folders(&self) -> Result<Vec<(i64, String)>> {
         let transfer = self.transfer;
         let ask = |worker: usize, watcher: Watcher<'_>| {
-            let mut client = transfer.peers.client(worker)?;
+            let mut client = transfer.start_client(worker)?;
             watcher.retry(&offer_of(worker), || client.get::<Vec<(i64, String)>>(routes::VOLUMES))
         };
         let mut found = folders_in(self.base)?;
@@ -195,29 +203,26 @@ impl order::Volumes for Lead<'_> {
         self.transfer.watched(|watcher| watcher.retry(what, || poll()?.then_some(()).ok_or_else(|| Fault::Wait(String::new()))))
     }
 
-    /// Downloads the savepoint at `s3://…`, `https://HOST:PORT` or `pin:NAME`, and returns its folder.
     fn savepoint(&self, uri: &str) -> Result<PathBuf> {
         let (transfer, folder) = (self.transfer, self.transfer.scratch.join(SAVEPOINT_FOLDER));
         files::remove(&folder)?;
         create_directory(&folder).map_err(|error| failed(&folder, &error))?;
-        transfer.watched(|watcher| {
-            let what = format!("the savepoint {uri}");
-            (watcher.report)(&what);
-            let say = |text: &str| (watcher.report)(&format!("{what}: {text}"));
-            if is_remote(Path::new(uri)) {
-                download_savepoint(Path::new(uri), &folder, &say)
-            } else if let Some(name) = uri.strip_prefix("pin:") {
-                transfer.assemble_pin(name, &folder, watcher)?.seal(&folder, &say)
-            } else if uri.starts_with("https://") {
-                let mut client = Client::new(Server::at(uri, &transfer.tls_directory)?)?;
-                let listing = watcher.retry(&what, || client.get(&format!("{}/files", routes::SAVEPOINT)))?;
-                client.download(routes::SAVEPOINT, &listing, &folder, &what, watcher)
-            } else {
-                Err(Diagnostic::new(Code::InvalidConfig, format!("cannot restore from '{uri}'"))
-                    .hint("name a snapshot, s3://BUCKET/PREFIX or pin:NAME"))
-            }
-        })?;
+        let source = transfer.find_savepoint(uri)?;
+        let files =
+            transfer.watched(|watcher| transfer.fetch_savepoint(&source, &folder, &|path| !is_of_tables(path), watcher))?;
+        if let SavepointSource::Pin(_, record) = &source {
+            let mut outline = Outline::new(&record.job, record.version, record.time_us);
+            outline.files = files;
+            outline.seal(&folder, &|_| {})?;
+        }
+        *lock(&self.savepoint) = Some(source);
         Ok(folder)
+    }
+
+    fn fetch_savepoint_tables(&self) -> Result<()> {
+        let (transfer, Some(source)) = (self.transfer, self.savepoint_source()) else { return Ok(()) };
+        let folder = transfer.scratch.join(SAVEPOINT_FOLDER);
+        transfer.watched(|watcher| transfer.fetch_savepoint(&source, &folder, &is_of_tables, watcher)).map(drop)
     }
 }
 
@@ -234,9 +239,15 @@ impl order::Gathered for Gathered<'_> {
         self.whole()?.map_or(Ok(()), |stored| self.fetch_from(&stored, 1, &Selection::Tables(stored.checkpoint().clone())))
     }
 
-    /// Workers that go leave their state in the bucket, and no pod.
+    /// A worker that goes may leave its state in the bucket, and no pod.
     fn exporters(&self) -> Option<(usize, usize)> {
-        Some(if self.is_bucket { (1, self.transfer.workers - 1) } else { (0, usize::MAX) })
+        if !self.is_bucket {
+            return Some((0, usize::MAX));
+        }
+        // Worker 0 offers only a folder that it has as one of several workers, both before and after.
+        let stored = StoredCheckpoint::open(&self.volumes.directory).ok().flatten();
+        let is_offered = self.transfer.workers > 1 && stored.is_some_and(|stored| stored.shape().workers > 1);
+        Some((usize::from(!is_offered), self.transfer.pods() - 1))
     }
 
     fn fetch_outboxes(&self) -> Result<()> {
@@ -249,10 +260,18 @@ impl order::Gathered for Gathered<'_> {
         if transfer.pins.record(name)?.is_some_and(|record| record.is_of(stored.checkpoint())) {
             return Ok(true);
         }
-        // The volumes of donors will be deleted, so worker 0 keeps their parts.
-        self.fetch_from(&stored, transfer.workers, &Selection::Tables(stored.checkpoint().clone()))?;
-        let holders = 1..if self.is_bucket { 1 } else { transfer.workers.min(stored.volumes().len()) };
-        transfer.watched(|watcher| transfer.pin_at_start(name, &stored, (&self.volumes.folder, holders), watcher))?;
+        let absent = transfer.absent();
+        if absent.contains_key(&0) {
+            return Err(Diagnostic::new(Code::SavepointFailed, format!("cannot make the pin '{name}' without worker 0"))
+                .hint("nothing was changed; make the change when worker 0 is back"));
+        }
+        // The volumes of donors will be deleted, and the copy of an absent worker too. So worker 0 keeps their parts.
+        let kept_from = absent.into_keys().next().unwrap_or(transfer.workers);
+        self.fetch_from(&stored, kept_from, &Selection::Tables(stored.checkpoint().clone()))?;
+        let holders = 1..if self.is_bucket { 1 } else { kept_from.min(stored.volumes().len()) };
+        let restored = lock(&self.savepoint).clone();
+        let names = (name, if let Some(SavepointSource::Pin(name, _)) = &restored { Some(name.as_str()) } else { None });
+        transfer.watched(|watcher| transfer.pin_at_start(names, &stored, (&self.volumes.folder, holders), watcher))?;
         Ok(true)
     }
 }
@@ -290,8 +309,15 @@ impl Gathered<'_> {
 
 impl Transfer {
     /// Copies files from a worker's checkpoint folder.
-    fn fetch(&self, worker: usize, folder: &str, selection: &Selection, to: &Path, watcher: Watcher<'_>) -> Result<()> {
-        let (mut client, root) = (self.peers.client(worker)?, routes::volume(folder));
+    pub(super) fn fetch(
+        &self,
+        worker: usize,
+        folder: &str,
+        selection: &Selection,
+        to: &Path,
+        watcher: Watcher<'_>,
+    ) -> Result<()> {
+        let (mut client, root) = (self.start_client(worker)?, routes::volume(folder));
         let listing: Listing = watcher.retry(&offer_of(worker), || client.post(&root, selection))?;
         if matches!(selection, Selection::Tables(_)) {
             tracing::info!(worker, bytes = listing.values().fold(0, |sum: u64, one| sum.saturating_add(*one)), "fetching state");
@@ -302,6 +328,9 @@ impl Transfer {
     /// The other side of [`Self::fetch`]. Worker 0 stands in for a donor, so it also gets the files of its sinks.
     pub(super) fn select(&self, folder: &str, selection: &Selection) -> Result<Listing, Fault> {
         let (volume, is_donor) = (self.offered(folder)?, self.ordinal >= self.workers);
+        if let Selection::Rewritten(step, worker) = selection {
+            return self.rewritten(&volume, *step, *worker);
+        }
         if matches!(selection, Selection::Summary) {
             return Ok(files::list(&volume, &|name| is_donor && name == UNDO_FOLDER)?);
         }

@@ -13,22 +13,22 @@ use super::{Transfer, routes};
 use crate::output::progress::bytes;
 
 /// A chunk ends with a whole block, whose length is stored in 32 bits.
-const CHUNK_BYTES_MAX: usize = u32::MAX as usize;
+pub(super) const CHUNK_BYTES_MAX: usize = u32::MAX as usize;
 
 impl Transfer {
-    /// Completes the start in `volume`. Every pod offers its checkpoints in a folder of the same name.
-    pub(super) fn fetch_imports(&self, volume: &Path) -> Result<()> {
-        let (missing, folder) = (Import::missing(volume)?, volume.file_name().unwrap_or_default().to_string_lossy());
+    /// Completes the start in `volume`. Every pod offers its checkpoints in a `folder` of this name.
+    pub(super) fn fetch_imports(&self, volume: &Path, folder: &str) -> Result<()> {
+        let missing = Import::missing(volume)?;
         let Some(last) = missing.iter().map(Import::worker).max() else { return Ok(()) };
         let fetch = |worker: usize, watcher: Watcher<'_>| {
-            let (what, route) = (format!("its vnodes from worker {worker}"), routes::vnodes(&folder));
+            let (what, route) = (format!("its vnodes from worker {worker}"), routes::vnodes(folder));
             let (mut done_bytes, mut reported) = (0, Instant::now());
             for import in missing.iter().filter(|import| import.worker() == worker) {
-                let mut client = (worker != self.ordinal).then(|| self.peers.client(worker)).transpose()?;
-                import.fetch(&mut |request| {
+                let mut client = (worker != self.ordinal).then(|| self.start_client(worker)).transpose()?;
+                import.fetch(&self.host.warm, &mut |request| {
                     let chunk = watcher.retry(&what, || match &mut client {
                         Some(client) => client.post_for_bytes(&route, request, CHUNK_BYTES_MAX),
-                        None => Ok(self.exports.read(volume, request)?),
+                        None => Ok(request.answer(volume)?),
                     })?;
                     done_bytes += chunk.len() as u64;
                     if reported.elapsed() >= PROGRESS_INTERVAL {
@@ -48,7 +48,7 @@ impl Transfer {
 
     /// The other side of [`Self::fetch_imports`].
     pub(super) fn export(&self, folder: &str, request: &ChunkRequest) -> Result<Vec<u8>, Fault> {
-        let chunk = self.exports.read(&self.offered(folder)?, request);
+        let chunk = request.answer(&self.offered(folder)?);
         // A download may be older than that of worker 0. This worker then fails its own start, and downloads again.
         chunk.map_err(|error| if self.is_download.load(Ordering::Relaxed) { Fault::Wait(error.message) } else { error.into() })
     }

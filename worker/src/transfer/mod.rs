@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! a start      worker 0: gather ─▶ decide and prepare ─▶ store the decision      the others: fetch it, install their `.start`
-//! a rescale    after that, each worker fetches its new vnodes from the pods that have them
+//! a rescale    each worker prefetches its new vnodes from the pods that have them, and their last changes after the decision
+//! a rewrite    after the decision, each worker converts its own state, and fetches what the others have made for it
 //! a snapshot   every worker pins its part ─▶ worker 0 uploads the parts, or passes them on to `snapshot-copy`
 //! ```
 //! Files are only ever pulled, in chunks, over the admin port. `docs/design/restore.md` says why each step survives a crash.
 
+mod absent;
 mod archive;
 mod client;
 mod commands;
@@ -17,30 +19,37 @@ mod gather;
 mod imports;
 mod peers;
 mod pins;
+mod prefetch;
+mod rewrite;
 mod routes;
 mod samples;
+mod savepoints;
 mod snapshots;
 mod start;
 mod wait;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use tiderace_engine::runtime::restore::Exports;
 use tiderace_engine::sync::lock;
 use tiderace_runner::copies::Copies;
 
+pub(crate) use self::absent::{hosts_of, problem_with};
 pub(crate) use self::client::{Client, Server};
 pub(crate) use self::commands::{Command, run};
 pub(crate) use self::files::{read_json, write_json};
 pub(crate) use self::gather::Lead;
+pub(crate) use self::peers::Hosts;
+pub(crate) use self::rewrite::Rewriter;
 pub(crate) use self::routes::{for_workers, routes};
 pub(crate) use self::start::Decision;
 pub(crate) use self::wait::Fault;
 
 use self::peers::Peers;
 use self::pins::Pins;
+use self::prefetch::Prefetch;
 use self::snapshots::Snapshots;
 use self::start::Announcement;
 use crate::cli::args::ServeArgs;
@@ -63,7 +72,7 @@ pub(crate) enum Checkpoints {
     },
 }
 
-/// One pod's part in transfers.
+/// One worker's part in transfers.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     host: Arc<Host>,
@@ -82,29 +91,56 @@ pub(crate) struct Transfer {
     checkpoints: Mutex<Option<Checkpoints>>,
     announcement: Mutex<Option<Announcement>>,
     copies: OnceLock<Arc<Copies>>,
-    exports: Exports,
+    /// The workers that the start doesn't wait for.
+    absent: OnceLock<Hosts>,
+    /// The parts of those whose work this pod does.
+    hosted: Mutex<BTreeMap<usize, Arc<Transfer>>>,
+    /// What each worker in the pod waits for.
+    waits: Arc<Mutex<BTreeMap<usize, String>>>,
+    /// In a bucket: the preparation of worker 0 that this worker has installed.
+    installed: Mutex<Option<String>>,
+    /// The volume has this start's `.start`.
+    is_installed: AtomicBool,
+    rewriter: OnceLock<Rewriter>,
+    prefetch: Prefetch,
 }
 
 impl Transfer {
     /// `previous_workers` is 0 without a start order. Touches no file.
     pub fn new(arguments: &ServeArgs, host: Arc<Host>, ordinal: usize, previous_workers: usize) -> Arc<Self> {
         let workers = usize::from(arguments.workers);
-        Arc::new(Self {
-            peers: Peers::new(arguments, &host, ordinal, workers.max(previous_workers)),
+        let peers = Peers::new(arguments, &host, ordinal, workers.max(previous_workers));
+        Arc::new(Self::of_worker(host, (ordinal, workers), peers, &arguments.tls_directory, &arguments.work_directory))
+    }
+
+    fn of_worker(host: Arc<Host>, (ordinal, workers): (usize, usize), peers: Peers, tls_directory: &Path, work: &Path) -> Self {
+        Self {
+            peers,
             host,
             ordinal,
             workers,
-            tls_directory: arguments.tls_directory.clone(),
-            scratch: arguments.work_directory.join(SCRATCH_FOLDER),
-            pins: Pins::new(arguments.work_directory.join(PINS_FOLDER)),
+            tls_directory: tls_directory.to_owned(),
+            scratch: work.join(SCRATCH_FOLDER),
+            pins: Pins::new(work.join(PINS_FOLDER)),
             snapshots: Snapshots::default(),
             base: Mutex::default(),
             is_download: AtomicBool::new(false),
             checkpoints: Mutex::default(),
             announcement: Mutex::default(),
             copies: OnceLock::new(),
-            exports: Exports::default(),
-        })
+            absent: OnceLock::new(),
+            hosted: Mutex::default(),
+            waits: Arc::default(),
+            installed: Mutex::default(),
+            is_installed: AtomicBool::new(false),
+            rewriter: OnceLock::new(),
+            prefetch: Prefetch::default(),
+        }
+    }
+
+    /// The number of workers, with the donors.
+    pub fn pods(&self) -> usize {
+        self.peers.count()
     }
 
     /// Lets the other workers read the checkpoint folders in `base`. The caller holds the lock of the working directory.
@@ -126,6 +162,7 @@ impl Transfer {
     /// Snapshots wait until this is called.
     pub fn set_checkpoints(&self, checkpoints: Checkpoints) {
         *lock(&self.checkpoints) = Some(checkpoints);
+        self.remove_prefetched();
         // An earlier process may have ended before it could remove them.
         if lock(&self.announcement).is_none() {
             start::tidy(&self.scratch);

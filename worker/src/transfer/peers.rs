@@ -1,5 +1,6 @@
 //! Finds the admin ports of a job's other pods: their hosts are those of `--peers`, and the port is the same as this pod's.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use reqwest::header::{HeaderMap, HeaderValue};
@@ -13,9 +14,14 @@ use crate::serve::host::Host;
 
 /// Request header with the caller's ordinal and address, `2 10.0.0.7`. DNS may still have that of its predecessor.
 const ADDRESS_HEADER: &str = "tiderace-worker-address";
+/// Request header with the ordinal of the absent worker for which a pod is to answer.
+pub(super) const ABSENT_HEADER: &str = "tiderace-absent-worker";
+
+/// By the ordinal of an absent worker, the one that does its work.
+pub(crate) type Hosts = BTreeMap<usize, usize>;
 
 /// All pods of the epoch, donors included.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Peers(Vec<Option<Server>>);
 
 impl Peers {
@@ -53,11 +59,23 @@ impl Peers {
     }
 
     pub fn client(&self, worker: usize) -> Result<Client> {
-        let server = self.0.get(worker).cloned().flatten().ok_or_else(|| {
+        Client::new(self.server(worker)?)
+    }
+
+    /// Like [`Self::client`], but calls its host if the worker is among the `absent`.
+    pub fn client_among(&self, worker: usize, absent: &Hosts) -> Result<Client> {
+        let Some(host) = absent.get(&worker) else { return self.client(worker) };
+        let mut server = self.server(*host)?;
+        server.label = format!("worker {host}, which does the work of worker {worker}");
+        server.headers.insert(ABSENT_HEADER, worker.into());
+        Client::new(server)
+    }
+
+    fn server(&self, worker: usize) -> Result<Server> {
+        self.0.get(worker).cloned().flatten().ok_or_else(|| {
             Diagnostic::new(Code::InvalidConfig, format!("--peers has no address for worker {worker}"))
                 .hint("name every pod that holds state, for example with --peers 'orders-{ordinal}.orders:8444'")
-        })?;
-        Client::new(server)
+        })
     }
 
     /// Notes the address that a calling worker advertises.

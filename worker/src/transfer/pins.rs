@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_crds::admin::snapshots::is_valid_name;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::runtime::restore::{StoredCheckpoint, worker_volume};
-use tiderace_engine::runtime::savepoint::{Outline, VolumePart, newest_on_volume};
+use tiderace_engine::runtime::savepoint::{Outline, VolumePart, Wanted, newest_on_volume};
 use tiderace_protocol::Checkpoint;
 use tiderace_storage::sync_directory;
 
@@ -130,6 +130,13 @@ impl Pins {
         files::read_json(&self.folder(name)?.join(RECORD_FILE))
     }
 
+    /// The record of a pin that can be restored.
+    pub fn published(&self, name: &str) -> Result<PinRecord> {
+        Some(self.record(name)?.ok_or_else(|| no_such_pin(name))?)
+            .filter(|record| record.is_published)
+            .ok_or_else(|| unpublished(name))
+    }
+
     /// The finished pins.
     pub fn names(&self) -> Result<Vec<String>> {
         Ok(self.records()?.into_iter().map(|(name, _)| name).collect())
@@ -210,19 +217,20 @@ pub(super) fn local_parts(stored: &StoredCheckpoint, holders: Range<usize>) -> V
 }
 
 impl Transfer {
-    /// Pins a gathered checkpoint. `holders` keep their own parts, which are in their folder of that name.
+    /// Pins a gathered checkpoint. `holders` keep their own parts, which are in their folder of that name. The pin that the start
+    /// has `restored` stays, as the workers have yet to read it.
     pub(super) fn pin_at_start(
         &self,
-        name: &str,
+        (name, restored): (&str, Option<&str>),
         stored: &StoredCheckpoint,
         (folder, holders): (&str, Range<usize>),
         watcher: Watcher<'_>,
     ) -> Result<()> {
         let (checkpoint, parts) = (stored.checkpoint(), local_parts(stored, holders.clone()));
         let mut of_starts = 0;
-        let is_kept = |(_, record): &(String, PinRecord)| {
+        let is_kept = |(other, record): &(String, PinRecord)| {
             of_starts += usize::from(record.is_of_start);
-            !record.is_of_start || of_starts < START_PINS_MAX
+            !record.is_of_start || of_starts < START_PINS_MAX || restored == Some(other)
         };
         let others = self.pins.records()?.into_iter().filter(|(other, _)| other != name);
         let kept: Vec<String> = others.filter(is_kept).map(|(name, _)| name).collect();
@@ -286,48 +294,55 @@ impl Transfer {
         files::list_all(&self.pins.files(name)?)
     }
 
-    /// The files that another worker holds for a pin.
+    /// The files that a worker holds for a pin.
     fn held_files(&self, name: &str, record: &PinRecord, worker: usize, watcher: Watcher<'_>) -> Result<Listing> {
         if worker >= self.peers.count() {
             let message = format!("a part of pin '{name}' was on the volume of worker {worker}, which the job no longer has");
             return Err(Diagnostic::new(Code::SavepointFailed, message).hint("use another snapshot"));
         }
-        let mut client = self.peers.client(worker)?;
-        let mut listing: Listing = watcher.retry(&part_of(worker), || client.get(&routes::pin(name)))?;
-        listing.retain(|path, _| record.holder_of(path) == Some(worker));
+        let mut listing = match (worker != self.ordinal).then(|| self.peers.client(worker)).transpose()? {
+            Some(mut client) => watcher.retry(&part_of(worker), || client.get(&routes::pin(name)))?,
+            None => self.pinned_files(name)?,
+        };
+        // Worker 0 may have more, from a takeover that was interrupted.
+        listing.retain(|path, _| record.holder_of(path).unwrap_or(0) == worker);
         Ok(listing)
     }
 
     /// The savepoint that the parts of a pin make up.
     pub(super) fn outline(&self, name: &str, record: &PinRecord, watcher: Watcher<'_>) -> Result<Outline> {
         let mut outline = Outline::new(&record.job, record.version, record.time_us);
-        outline.files = self.pinned_files(name)?;
-        // Left by a takeover that was interrupted.
-        outline.files.retain(|path, _| record.holder_of(path).is_none());
-        for worker in &record.holders {
+        for worker in [&0].into_iter().chain(&record.holders) {
             outline.files.extend(self.held_files(name, record, *worker, watcher)?);
         }
         Ok(outline)
     }
 
-    /// Copies all parts of a pin to `folder`.
-    pub(super) fn assemble_pin(&self, name: &str, folder: &Path, watcher: Watcher<'_>) -> Result<Outline> {
-        let record = self.pins.record(name)?.ok_or_else(|| no_such_pin(name))?;
-        if !record.is_published {
-            return Err(unpublished(name));
+    /// Copies the files of a pin that `is_wanted` accepts to `folder`, and returns their lengths.
+    pub(super) fn fetch_pin(
+        &self,
+        (name, record): (&str, &PinRecord),
+        folder: &Path,
+        is_wanted: Wanted<'_>,
+        watcher: Watcher<'_>,
+    ) -> Result<Listing> {
+        let mut fetched = Listing::new();
+        for worker in [0].into_iter().chain(record.holders.iter().copied()) {
+            let mut held = self.held_files(name, record, worker, watcher)?;
+            held.retain(|path, _| is_wanted(path));
+            if worker == self.ordinal {
+                let own = self.pins.files(name)?;
+                for (from, to) in held.keys().map(|path| (own.join(path), folder.join(path))) {
+                    files::remove(&to)?;
+                    let linked = to.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::hard_link(&from, &to));
+                    linked.or_else(|_| fs::copy(&from, &to).map(drop)).map_err(|error| failed(&to, &error))?;
+                }
+            } else {
+                self.peers.client(worker)?.download(&routes::pin(name), &held, folder, &part_of(worker), watcher)?;
+            }
+            fetched.extend(held);
         }
-        let (outline, own) = (self.outline(name, &record, watcher)?, self.pins.files(name)?);
-        for path in outline.files.keys().filter(|path| record.holder_of(path).is_none()) {
-            let target = folder.join(path);
-            let linked = target.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::hard_link(own.join(path), &target));
-            linked.or_else(|_| fs::copy(own.join(path), &target).map(drop)).map_err(|error| failed(&target, &error))?;
-        }
-        for worker in record.holders.iter().copied() {
-            let mut held = outline.files.clone();
-            held.retain(|path, _| record.holder_of(path) == Some(worker));
-            self.peers.client(worker)?.download(&routes::pin(name), &held, folder, &part_of(worker), watcher)?;
-        }
-        Ok(outline)
+        Ok(fetched)
     }
 
     /// Moves the parts that a donor holds to worker 0, as its volume will be deleted.

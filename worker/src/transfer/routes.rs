@@ -3,7 +3,7 @@
 //! | routes | caller |
 //! |---|---|
 //! | `/v1/transfer/…` | the job's workers |
-//! | `/v1/snapshots`, `/v1/snapshots/{name}` | the operator |
+//! | `/v1/prefetch`, `/v1/snapshots`, `/v1/snapshots/{name}` | the operator |
 //! | `/v1/snapshots/{name}/files…` | `snapshot-copy` |
 
 use std::path::PathBuf;
@@ -12,13 +12,15 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
-use axum::extract::{DefaultBodyLimit, Path, RawQuery, Request, State};
-use axum::http::StatusCode;
+use axum::extract::{DefaultBodyLimit, FromRequestParts, Path, RawQuery, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use serde::Serialize;
 use tiderace_crds::admin::snapshots::{COPY_NAME, SNAPSHOTS_PATH, SnapshotRequest};
+use tiderace_crds::admin::v1::PrefetchRequest;
 use tiderace_crds::admin::{PEER_NAME, REQUEST_BYTES_MAX};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::restore::ChunkRequest;
@@ -28,11 +30,17 @@ use super::Transfer;
 use super::client::{CHECKSUM_HEADER, checksum};
 use super::files::{self, MESSAGE_BYTES_MAX};
 use super::gather::{Selection, folders_in, volume_lost};
+use super::peers::ABSENT_HEADER;
 use super::pins::PinRequest;
+use super::prefetch::Question;
 use super::wait::Fault;
 use crate::serve::http::answer::{self, Refusal};
 use crate::serve::http::listener::Caller;
+use crate::serve::rescale::fault_of_size;
 
+pub(super) const COMMITTED: &str = "/v1/transfer/committed";
+pub(super) const EXPECTED_IMPORTS: &str = "/v1/transfer/running/imports";
+pub(super) const RUNNING_VNODES: &str = "/v1/transfer/running/vnodes";
 pub(super) const COPIES: &str = "/v1/transfer/copies";
 pub(super) const DECISION: &str = "/v1/transfer/decision";
 pub(super) const FINISHED: &str = "/v1/transfer/finished";
@@ -65,9 +73,27 @@ type Shared = State<Arc<Transfer>>;
 type Body = Result<Bytes, BytesRejection>;
 type Answer = Result<Response, Refusal>;
 
+/// The part in the start that a request is for: this worker's, or that of an absent one which it hosts.
+struct Part(Arc<Transfer>);
+
+impl FromRequestParts<Arc<Transfer>> for Part {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(request: &mut Parts, transfer: &Arc<Transfer>) -> Result<Self, Refusal> {
+        transfer.part_of(absent(&request.headers)).map(Self).map_err(|fault| refusal(StatusCode::SERVICE_UNAVAILABLE, fault))
+    }
+}
+
+fn absent(headers: &HeaderMap) -> Option<usize> {
+    headers.get(ABSENT_HEADER)?.to_str().ok()?.parse().ok()
+}
+
 /// The routes of a worker or a donor.
 pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
     let of_workers = Router::new()
+        .route(COMMITTED, get(committed))
+        .route(EXPECTED_IMPORTS, post(expected_imports))
+        .route(RUNNING_VNODES, post(running_vnodes))
         .route(COPIES, post(copies))
         .route(DECISION, get(decision))
         .route(FINISHED, get(finished))
@@ -86,6 +112,7 @@ pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
         .route(&snapshot("{name}/files/{*path}"), get(snapshot_file))
         .route_layer(middleware::from_fn_with_state(&[COPY_NAME, PEER_NAME][..], require_name));
     let of_operator = Router::new()
+        .route("/v1/prefetch", post(prefetch))
         .route(SNAPSHOTS_PATH, post(request_snapshot))
         .route(&snapshot("{name}"), get(snapshot_state).delete(delete_snapshot))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
@@ -139,13 +166,17 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Refusal> {
     let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Diagnostic::internal("a request panicked").into()));
-    done.map_err(|fault| match fault {
+    done.map_err(|fault| refusal(busy, fault))
+}
+
+fn refusal(busy: StatusCode, fault: Fault) -> Refusal {
+    match fault {
         Fault::Wait(reason) => Refusal::new(busy, Code::RunInterrupted, reason, ""),
         Fault::Failed(error) => {
             let status = if error.code == Code::BadRequest { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR };
             Refusal::new(status, error.code, error.message, error.hint.as_deref().unwrap_or_default())
         }
-    })
+    }
 }
 
 async fn json<T: Serialize + Send + 'static>(work: impl FnOnce() -> Result<T, Fault> + Send + 'static) -> Answer {
@@ -165,8 +196,40 @@ async fn copies(State(transfer): Shared, body: Body) -> Answer {
     Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.answer_about_copies(&message)).await?.into_response())
 }
 
-async fn decision(State(transfer): Shared) -> Answer {
+async fn decision(Part(transfer): Part) -> Answer {
     json(move || transfer.decision_reply()).await
+}
+
+async fn committed(State(transfer): Shared) -> Answer {
+    json(move || Ok(transfer.is_committed())).await
+}
+
+async fn prefetch(State(transfer): Shared, RawQuery(query): RawQuery, body: Body) -> Answer {
+    let request: PrefetchRequest = answer::order(query.as_deref(), body)?;
+    check_prefetch(&transfer, &request)?;
+    let host = transfer.host.clone();
+    blocking(StatusCode::CONFLICT, move || Ok(transfer.request_prefetch(request)?)).await?;
+    Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
+}
+
+fn check_prefetch(transfer: &Transfer, request: &PrefetchRequest) -> Result<(), Refusal> {
+    if request.epoch != transfer.host.epoch() {
+        return Err(Refusal::epoch(request.epoch, transfer.host.epoch()));
+    }
+    fault_of_size(request.workers, &request.absent).map_or(Ok(()), |why| Err(Refusal::bad(format!("invalid rescale: {why}"))))
+}
+
+async fn expected_imports(State(transfer): Shared, headers: HeaderMap, body: Body) -> Answer {
+    let question: Question = answer::body(body)?;
+    check_prefetch(&transfer, &question.rescale)?;
+    json(move || transfer.expected_imports(absent(&headers), &question)).await
+}
+
+async fn running_vnodes(State(transfer): Shared, headers: HeaderMap, body: Body) -> Answer {
+    let request: ChunkRequest = answer::body(body)?;
+    Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.export_running(absent(&headers), &request))
+        .await?
+        .into_response())
 }
 
 async fn finished(State(transfer): Shared) -> Answer {
@@ -178,25 +241,25 @@ async fn samples(State(transfer): Shared, body: Body) -> Answer {
     Ok(answer::json(StatusCode::OK, &()))
 }
 
-async fn volumes(State(transfer): Shared) -> Answer {
+async fn volumes(Part(transfer): Part) -> Answer {
     json(move || Ok(folders_in(&transfer.base()?)?)).await
 }
 
-async fn select(State(transfer): Shared, Path(folder): Path<String>, body: Body) -> Answer {
+async fn select(Part(transfer): Part, Path(folder): Path<String>, body: Body) -> Answer {
     let selection: Selection = answer::body(body)?;
     json(move || transfer.select(&folder, &selection)).await
 }
 
-async fn volume_file(State(transfer): Shared, Path((folder, path)): Path<(String, String)>, query: RawQuery) -> Answer {
+async fn volume_file(Part(transfer): Part, Path((folder, path)): Path<(String, String)>, query: RawQuery) -> Answer {
     chunk(query, move |offset| Ok(files::read_chunk(&transfer.offered(&folder)?, &path, offset)?)).await
 }
 
-async fn exported_vnodes(State(transfer): Shared, Path(folder): Path<String>, body: Body) -> Answer {
+async fn exported_vnodes(Part(transfer): Part, Path(folder): Path<String>, body: Body) -> Answer {
     let request: ChunkRequest = answer::body(body)?;
     Ok(blocking(StatusCode::SERVICE_UNAVAILABLE, move || transfer.export(&folder, &request)).await?.into_response())
 }
 
-async fn delivered_file(State(transfer): Shared, Path((worker, path)): Path<(usize, String)>, query: RawQuery) -> Answer {
+async fn delivered_file(Part(transfer): Part, Path((worker, path)): Path<(usize, String)>, query: RawQuery) -> Answer {
     chunk(query, move |offset| {
         // A restarted worker 0 may be preparing other files.
         transfer.decision_reply()?;

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -17,9 +18,12 @@ use tiderace_storage::{create_directory, sync_directory};
 
 use super::files::{self, Listing, START_FOLDER, failed};
 use super::gather::{GATHERED_FOLDER, Lead, SAVEPOINT_FOLDER, volume_lost};
+use super::rewrite::RECEIVED_FOLDER;
+use super::savepoints::SavepointSource;
 use super::wait::{Fault, Watcher};
 use super::{Transfer, lock, routes};
 use crate::job::plan_check::problem;
+use crate::serve::host::now_ms;
 
 const DECISION_FILE: &str = "decision.json";
 /// In worker 0's scratch folder: the files for each other worker.
@@ -28,6 +32,8 @@ const DELIVERIES_FOLDER: &str = "deliveries";
 const INCOMING_FOLDER: &str = ".incoming";
 /// Without it the rest of `.start` is ignored.
 const START_FILE: &str = ".start/start.json";
+/// The last part of a [`worker_volume`], under which a pod offers its download of a bucket.
+const BUCKET_FOLDER: &str = "checkpoints";
 const JOB_FILE: &str = "job.json";
 /// How often worker 0 checks whether the start's files are still needed.
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,8 +46,16 @@ pub(crate) struct Decision {
     /// How many vnodes change workers.
     #[serde(default)]
     pub moving_vnodes: Option<u32>,
+    /// The savepoint that the workers read their tables from.
+    savepoint: Option<SavepointSource>,
     /// Passed on unread.
     pub note: serde_json::Value,
+}
+
+impl Decision {
+    pub fn new(folder: String, moving_vnodes: Option<u32>, note: serde_json::Value) -> Self {
+        Self { folder, moving_vnodes, savepoint: None, note }
+    }
 }
 
 /// A decision, with what each worker has to do for it.
@@ -51,8 +65,8 @@ pub(super) struct Agreement {
     decision: Decision,
     /// By ordinal; empty if nothing was prepared.
     deliveries: Vec<Delivery>,
-    /// The pins that worker 0 keeps. Parts of others are of no use.
-    pins: Vec<String>,
+    /// The pins that worker 0 keeps; `None` if it is absent. Parts of others are of no use.
+    pins: Option<Vec<String>>,
 }
 
 /// What a start changes on one volume.
@@ -68,16 +82,18 @@ pub(super) struct Delivery {
 /// What worker 0 tells those who ask.
 #[derive(Clone, Debug)]
 pub(super) enum Announcement {
-    Prepared(Agreement),
-    /// The start has committed a checkpoint already.
-    Committed(Decision),
+    /// Also has worker 0's folder, and the run and version of its newest manifest before the start.
+    Prepared(Agreement, PathBuf, Option<(u64, u64)>),
+    /// The start has committed a checkpoint already, which is in this folder.
+    Committed(Decision, PathBuf),
     Refused(Problem),
 }
 
 /// The same, on the wire.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum DecisionReply {
-    Prepared(Agreement),
+    /// With the start's first checkpoint, if worker 0 has stored it.
+    Prepared(Box<Agreement>, Option<Checkpoint>),
     Committed(Decision, Option<Checkpoint>),
 }
 
@@ -140,7 +156,7 @@ impl Transfer {
         if self.ordinal > 0 {
             return self.follow_in_bucket(root).map_err(one);
         }
-        let agreement = self.lead(Lead::of_bucket(self, root), "", decide)?;
+        let agreement = self.lead(Lead::of_bucket(self, root), &now_ms().to_string(), decide)?;
         let decision = agreement.decision.clone();
         let volume = if volume.join(START_FOLDER).exists() { volume } else { root.to_owned() };
         self.publish(agreement, volume.clone());
@@ -148,28 +164,36 @@ impl Transfer {
     }
 
     /// The part of the other workers in [`Self::agree_in_bucket`].
-    pub fn follow_in_bucket(&self, root: &Path) -> Result<Decision> {
+    fn follow_in_bucket(&self, root: &Path) -> Result<Decision> {
         let volume = worker_volume(root, self.ordinal);
         let decision = self.watched(|watcher| self.follow(None, &|_| Ok(volume.clone()), watcher))?;
         self.import(decision, &volume)
     }
 
-    fn import(&self, decision: Decision, volume: &Path) -> Result<Decision> {
-        self.host.set_moving_vnodes(decision.moving_vnodes);
-        self.fetch_imports(volume).map(|()| decision)
+    /// Repeats that before a run, as worker 0 prepares another start when it restarts.
+    pub fn follow_again(&self, root: &Path) -> Result<()> {
+        if self.is_committed() { Ok(()) } else { self.follow_in_bucket(root).map(drop) }
     }
 
-    /// Called by worker 0 if its volume shows that the start is committed. Another volume may lack that manifest.
-    pub fn announce(&self, decision: Decision) {
-        *lock(&self.announcement) = Some(Announcement::Committed(decision));
+    fn import(&self, decision: Decision, volume: &Path) -> Result<Decision> {
+        self.host.set_moving_vnodes(decision.moving_vnodes);
+        let folder = if decision.folder.is_empty() { BUCKET_FOLDER } else { &decision.folder };
+        self.is_installed.store(true, Ordering::Release);
+        self.fetch_imports(volume, folder)?;
+        self.rewrite(volume, folder, decision.savepoint.as_ref()).map(|()| decision)
+    }
+
+    /// Called by worker 0 if `volume` shows that the start is committed. Another volume may lack that manifest.
+    pub fn announce(&self, decision: Decision, volume: &Path) {
+        *lock(&self.announcement) = Some(Announcement::Committed(decision, volume.to_owned()));
         tidy(&self.scratch);
     }
 
     /// Has `work` report to the job's status, and end when the worker is asked to stop.
     pub(super) fn watched<T>(&self, work: impl FnOnce(Watcher<'_>) -> T) -> T {
-        let report = |what: &str| self.host.set_waiting(Some(what.to_owned()));
+        let report = |what: &str| self.set_waiting(Some(what.to_owned()));
         let done = work(Watcher { report: &report, is_cancelled: &|| self.host.is_asked_to_stop() });
-        self.host.set_waiting(None);
+        self.set_waiting(None);
         done
     }
 
@@ -182,8 +206,10 @@ impl Transfer {
         *lock(&self.announcement) = None;
         tidy(&self.scratch);
         let agreement = decide(&lead).and_then(|decision| {
+            let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
             let deliveries = lead.into_deliveries(&decision.folder, &|worker| self.deliveries_for(worker)).map_err(one)?;
-            Ok(Agreement { start_id: start_id.to_owned(), decision, deliveries, pins: self.pins.names().map_err(one)? })
+            let pins = Some(self.pins.names().map_err(one)?).filter(|_| !self.absent().contains_key(&0));
+            Ok(Agreement { start_id: start_id.to_owned(), decision, deliveries, pins })
         });
         if let Err(problems) = &agreement {
             *lock(&self.announcement) = problems.first().cloned().map(Announcement::Refused);
@@ -202,7 +228,8 @@ impl Transfer {
     /// Answers the other workers from now on. Their files are removed when the job removes `.start` from `volume`, as it does
     /// with its first complete checkpoint.
     fn publish(&self, agreement: Agreement, volume: PathBuf) {
-        *lock(&self.announcement) = Some(Announcement::Prepared(agreement));
+        let before = newest_on_volume(&volume).ok().flatten().map(|newest| (newest.run, newest.version));
+        *lock(&self.announcement) = Some(Announcement::Prepared(agreement, volume.clone(), before));
         let (scratch, pins, host) = (self.scratch.clone(), self.pins.clone(), self.host.clone());
         let spawned = self.host.threads.spawn(std::thread::Builder::new().name("tidy".to_owned()), move || {
             while volume.join(START_FOLDER).exists() {
@@ -228,10 +255,16 @@ impl Transfer {
     pub(super) fn decision_reply(&self) -> Result<DecisionReply, Fault> {
         let announcement = lock(&self.announcement).clone();
         match announcement.ok_or_else(|| Fault::Wait(String::new()))? {
-            Announcement::Prepared(agreement) => Ok(DecisionReply::Prepared(agreement)),
-            Announcement::Committed(decision) => {
+            Announcement::Prepared(agreement, volume, before) => {
+                let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
+                Ok(DecisionReply::Prepared(
+                    agreement.into(),
+                    newest.filter(|newest| Some((newest.run, newest.version)) != before),
+                ))
+            }
+            Announcement::Committed(decision, volume) => {
                 // A running job may remove the manifest while it is read.
-                let newest = newest_on_volume(&self.volume()?).map_err(|error| Fault::Wait(error.message))?;
+                let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
                 Ok(DecisionReply::Committed(decision, newest))
             }
             Announcement::Refused(problem) => Err(Fault::Wait(format!("it has failed: {}: {}", problem.code, problem.message))),
@@ -245,10 +278,19 @@ impl Transfer {
         volume_of: &dyn Fn(&Decision) -> Result<PathBuf>,
         watcher: Watcher<'_>,
     ) -> Result<Decision> {
-        let mut client = self.peers.client(0)?;
+        let mut client = self.start_client(0)?;
         let agreement = match watcher.retry("worker 0 to prepare the start", || client.get(routes::DECISION))? {
-            DecisionReply::Prepared(agreement) => agreement,
-            DecisionReply::Committed(decision, newest) => {
+            DecisionReply::Prepared(agreement, first)
+                if first.is_none() || start_id.is_some() || lock(&self.installed).is_some() =>
+            {
+                *agreement
+            }
+            // With a bucket, a worker that restarts has lost its `.start`, and the others may no longer have their parts of it.
+            reply => {
+                let (decision, newest) = match reply {
+                    DecisionReply::Prepared(agreement, first) => (agreement.decision, first),
+                    DecisionReply::Committed(decision, newest) => (decision, newest),
+                };
                 let volume = volume_of(&decision)?;
                 if let Some(part) = newest.as_ref().and_then(|newest| VolumePart::new(&volume, newest, self.ordinal)) {
                     match part.is_present()? {
@@ -268,8 +310,12 @@ impl Transfer {
             )
             .hint("start all workers with the same TIDERACE_START"));
         }
+        let volume = volume_of(&agreement.decision)?;
+        if lock(&self.installed).as_ref() == Some(&agreement.start_id) && volume.join(START_FILE).exists() {
+            return Ok(agreement.decision);
+        }
         if let Some(delivery) = agreement.deliveries.get(self.ordinal) {
-            let volume = volume_of(&agreement.decision)?;
+            self.is_installed.store(false, Ordering::Release);
             if delivery.is_stale {
                 tracing::info!(folder = %volume.display(), "removing the checkpoints of an earlier worker with this ordinal");
                 empty(&volume)?;
@@ -285,9 +331,10 @@ impl Transfer {
             install(&incoming, &delivery.files, &volume)?;
         }
         if start_id.is_some() {
-            self.pins.keep_only(&agreement.pins)?;
+            agreement.pins.iter().try_for_each(|pins| self.pins.keep_only(pins))?;
             files::write_json(&self.scratch, DECISION_FILE, &agreement)?;
         }
+        *lock(&self.installed) = Some(agreement.start_id);
         Ok(agreement.decision)
     }
 }
@@ -319,7 +366,7 @@ fn empty(volume: &Path) -> Result<()> {
 
 /// Removes what only a start needs. What stays is removed by the next.
 pub(super) fn tidy(scratch: &Path) {
-    for folder in [DELIVERIES_FOLDER, GATHERED_FOLDER, SAVEPOINT_FOLDER] {
+    for folder in [DELIVERIES_FOLDER, GATHERED_FOLDER, RECEIVED_FOLDER, SAVEPOINT_FOLDER] {
         if let Err(error) = files::remove(&scratch.join(folder)) {
             tracing::warn!("cannot remove the files of a start: {}", error.message);
         }

@@ -7,6 +7,8 @@ use std::time::Duration;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The first retries come sooner, as rows may wait for them. Each pause is a quarter longer than the last.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a step didn't succeed.
 #[derive(Debug)]
@@ -14,6 +16,16 @@ pub(crate) enum Fault {
     /// It may succeed later. The text gives the reason.
     Wait(String),
     Failed(Diagnostic),
+}
+
+impl Fault {
+    /// For a caller that doesn't wait.
+    pub fn into_error(self) -> Diagnostic {
+        match self {
+            Self::Wait(reason) => Diagnostic::new(Code::RunInterrupted, reason),
+            Self::Failed(error) => error,
+        }
+    }
 }
 
 impl From<Diagnostic> for Fault {
@@ -33,7 +45,7 @@ pub(crate) struct Watcher<'a> {
 impl Watcher<'_> {
     /// Repeats `attempt` until it succeeds, fails for good, or is cancelled.
     pub fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T, Fault>) -> Result<T> {
-        let mut waiting_for = what.to_owned();
+        let (mut waiting_for, mut pause) = (what.to_owned(), FIRST_RETRY_PAUSE);
         while !(self.is_cancelled)() {
             match attempt() {
                 Ok(done) => return Ok(done),
@@ -42,7 +54,8 @@ impl Watcher<'_> {
                 Err(Fault::Wait(reason)) => waiting_for = format!("{what} ({reason})"),
             }
             (self.report)(&waiting_for);
-            std::thread::sleep(RETRY_PAUSE);
+            std::thread::sleep(pause);
+            pause = RETRY_PAUSE.min(pause + pause / 4);
         }
         Err(Diagnostic::new(Code::RunInterrupted, format!("stopped while waiting for {waiting_for}")))
     }

@@ -493,7 +493,12 @@ fn undo_logs(
     mirror: Option<Arc<dyn FileMirror>>,
 ) -> Result<UndoLogs> {
     let superseded = directory.start().into_iter().flat_map(|start| &start.superseded).map(PathBuf::as_path);
-    let layout = format!("{} {} {:?} {}", directory.job, directory.definition, directory.placement, options.max_parallelism);
+    let mut layout = format!("{} {} {:?} {}", directory.job, directory.definition, directory.placement, options.max_parallelism);
+    if let Some(Checkpoint { owners, .. }) = &directory.found {
+        // While a core owns no vnodes, the others have its keys.
+        let idle = (0..directory.placement.cores() as u16).filter(|core| !owners.contains(core));
+        layout.extend(idle.map(|core| format!(" -{core}")));
+    }
     let writers = graph.nodes.iter().filter_map(|node| {
         let Role::Sink(spec) = &node.role else { return None };
         let is_new = directory.found.is_none() || is_new_target(directory, &node.name, &spec.sink);

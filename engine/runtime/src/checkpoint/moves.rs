@@ -37,7 +37,7 @@ pub(crate) struct CoreMoves {
 pub(crate) struct Share {
     pub worker: usize,
     pub core: usize,
-    /// The version of its tables.
+    /// The version of its tables; 0 for the newest, whichever that is.
     pub version: u64,
     pub prefixes: Vec<RangeInclusive<u16>>,
     /// The nodes whose tables it has, by their indexes in the stored plan.
@@ -100,6 +100,10 @@ impl PrefixSet {
 }
 
 impl Share {
+    pub(crate) fn of_newest(&self) -> Self {
+        Self { version: 0, ..self.clone() }
+    }
+
     /// Whether any of its hashes is in a vnode of the stored core's checkpoints, which have `count`.
     pub(crate) fn has_vnode(&self, vnode: u32, count: u32) -> bool {
         self.prefixes.iter().any(|range| {

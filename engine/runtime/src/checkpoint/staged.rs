@@ -9,8 +9,8 @@ use tiderace_storage::{Checkpoints, Shard, create_directory, open_device};
 use twox_hash::XxHash3_64;
 
 use super::core::{VNODES_MAX, tables_failed};
-use super::directory::{JOB_FILE, manifest_name, note_name, shown_name, unusable};
-use super::manifest::{CoreNote, Form, Manifest, encode};
+use super::directory::{JOB_FILE, damaged, manifest_name, note_name, shown_name, unusable};
+use super::manifest::{CoreNote, Form, Manifest, decode, encode};
 use super::start::Start;
 use super::{KEPT, columns};
 use crate::error::Result;
@@ -22,15 +22,15 @@ const SLICE_BYTES: usize = 1 << 20;
 /// The longest single wait for evicted records.
 const DEVICE_WAIT: Duration = Duration::from_millis(1);
 
-/// Writes a core's tables and note as `version`.
+/// Writes a core's tables and note to a `start` folder, as `version`.
 pub(crate) fn write_core(
-    volume: &Path,
+    start: &Path,
     core: CoreId,
     (version, vnodes): (u64, u32),
     shard: &mut Shard,
     note: &CoreNote,
 ) -> Result<CorePart> {
-    let folder = Start::folder(volume).join(format!("core-{core}"));
+    let folder = start.join(format!("core-{core}"));
     let failed = |error| tables_failed(&folder, &error);
     let (device, _) = open_device(&folder, false).map_err(|error| unusable(&folder, &error))?;
     let mut checkpoints = Checkpoints::open(device, KEPT).map_err(failed)?;
@@ -46,20 +46,27 @@ pub(crate) fn write_core(
         blocks.drain(..).try_for_each(|block| writer.push(&block)).map_err(failed)?;
     }
     writer.commit(note.records, &columns::of_note(note).map_err(|error| unusable(&folder, &error))?).map_err(failed)?;
-    write_note(volume, core, version, note)
+    write_note(start, core, version, note)
 }
 
-/// Writes a core's note as `version`.
-pub(crate) fn write_note(volume: &Path, core: CoreId, version: u64, note: &CoreNote) -> Result<CorePart> {
-    let folder = Start::folder(volume);
-    create_directory(&folder).map_err(|error| unusable(&folder, &error))?;
-    let bytes = write(&folder, note_name(version, core).as_str(), encode(note, Form::Dense))?;
+/// Writes a core's note to a start's `folder`, as `version`.
+pub(crate) fn write_note(folder: &Path, core: CoreId, version: u64, note: &CoreNote) -> Result<CorePart> {
+    create_directory(folder).map_err(|error| unusable(folder, &error))?;
+    let bytes = write(folder, note_name(version, core).as_str(), encode(note, Form::Dense))?;
     Ok(CorePart { version, checksum: Some(XxHash3_64::oneshot(&bytes)) })
+}
+
+/// Reads what [`write_note`] has written.
+pub(crate) fn read_note(folder: &Path, core: CoreId, version: u64) -> Result<CoreNote> {
+    let file = note_name(version, core);
+    let bytes = fs::read(folder.join(file.as_str())).map_err(|error| unusable(&folder.join(file.as_str()), &error))?;
+    decode(&bytes).map_err(|because| damaged(folder, file.as_str(), &because))
 }
 
 /// Writes the manifest, and gives a new volume the job's ID.
 pub(crate) fn write_manifest(volume: &Path, checkpoint: &Checkpoint, is_published: bool) -> Result<()> {
     let (folder, version) = (Start::folder(volume), checkpoint.version);
+    create_directory(&folder).map_err(|error| unusable(&folder, &error))?;
     write(&folder, manifest_name(version).as_str(), encode(&Manifest::new(checkpoint), Form::Readable))?;
     if is_published {
         write(&folder, shown_name(version).as_str(), encode(&version, Form::Readable))?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_storage::create_directory;
 
 use super::directory::{damaged, unusable};
-use super::manifest::{Form, decode, encode};
+use super::manifest::{Form, NodeNote, decode, encode};
 use super::moves::Moves;
 use crate::error::Result;
 use crate::ids::CoreId;
@@ -39,6 +39,9 @@ pub(crate) struct Start {
     /// Set if that checkpoint has no tables, because the cores take theirs from the stored ones.
     #[serde(default)]
     pub moves: Option<Moves>,
+    /// Set if that checkpoint has neither tables nor notes yet, because each worker writes its own.
+    #[serde(default)]
+    pub rewrite: Option<RewriteOrder>,
     /// See [`JobRecord::has_movable_vnodes`](super::record::JobRecord::has_movable_vnodes).
     #[serde(default)]
     pub has_movable_vnodes: bool,
@@ -60,6 +63,21 @@ pub(crate) struct Start {
     pub superseded: Vec<PathBuf>,
 }
 
+/// One worker's part in a rewrite of the state by all workers.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RewriteOrder {
+    pub worker: usize,
+    /// The stored cores that it converts.
+    pub stored_cores: Vec<usize>,
+    /// The version and the vnode owners of the staged checkpoint.
+    pub version: u64,
+    pub owners: Vec<u16>,
+    /// Stands for the migration, which each worker plans by itself.
+    pub migration: u64,
+    /// For each of its cores, the watermarks and positions of the nodes.
+    pub nodes: Vec<Vec<NodeNote>>,
+}
+
 /// Where a node's state comes from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StartNode {
@@ -79,7 +97,11 @@ impl Start {
 
     /// The rows that an input of a node gets first on a core. The file is missing if there are none.
     pub(crate) fn backfill_file(volume: &Path, core: CoreId, node: usize, input: usize) -> PathBuf {
-        Self::folder(volume).join(format!("backfill-{core}-{node}-{input}"))
+        Self::folder(volume).join(Self::backfill_name(core, node, input))
+    }
+
+    pub(crate) fn backfill_name(core: CoreId, node: usize, input: usize) -> String {
+        format!("backfill-{core}-{node}-{input}")
     }
 
     pub(crate) fn read(volume: &Path) -> Result<Option<Self>> {

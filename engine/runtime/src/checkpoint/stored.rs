@@ -78,6 +78,12 @@ impl StoredCheckpoint {
         Ok(Some(Self { directory, checkpoint, volumes, holder: path.clone(), published, record, has_movable_vnodes }))
     }
 
+    /// Opens one worker's volume by itself. Only the notes and tables of that worker can be read.
+    pub(crate) fn of_worker(volume: &Path, worker: usize) -> Result<Option<Self>> {
+        let stored = Self::open(volume)?.filter(|stored| worker < stored.volumes.len());
+        Ok(stored.map(|stored| Self { volumes: vec![volume.to_owned(); stored.volumes.len()], ..stored }))
+    }
+
     /// The directory that was opened.
     #[must_use]
     pub fn directory(&self) -> &Path {
@@ -147,13 +153,20 @@ impl StoredCheckpoint {
 
     /// All files of the checkpoint, relative to the directory, with the manifests last. The folders of sinks are not listed.
     pub fn files(&self) -> Result<Vec<PathBuf>> {
-        let (mut files, mut manifests) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
         for core in 0..self.shape().cores {
             let (folder, version) = self.tables_of(core);
             let (_, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
-            files.extend(tables.files().iter().map(|(file, _)| folder.join(file.as_str())));
-            files.push(self.volume_of(core).join(note_name(version, CoreId(core as u16)).as_str()));
+            files.extend(tables.files().iter().map(|(file, _)| self.relative(&folder.join(file.as_str()))));
         }
+        files.extend(self.files_without_tables());
+        Ok(files)
+    }
+
+    /// Those of its [files](Self::files) that a start is planned from.
+    pub(crate) fn files_without_tables(&self) -> Vec<PathBuf> {
+        let note = |core| self.volume_of(core).join(note_name(self.part_of(core).version, CoreId(core as u16)).as_str());
+        let (mut files, mut manifests) = (Vec::from_iter((0..self.shape().cores).map(note)), Vec::new());
         for volume in &self.volumes {
             let (record, shown) = (JobRecord::file(self.checkpoint.run), shown_name(self.version()));
             let optional = [record.as_str(), RECORD_FILE, shown.as_str()].map(|name| volume.join(name));
@@ -162,8 +175,12 @@ impl StoredCheckpoint {
             // A crash may have left the manifest on only some volumes.
             manifests.extend(Some(volume.join(manifest_name(self.version()).as_str())).filter(|file| file.exists()));
         }
-        let relative = |file: PathBuf| file.strip_prefix(&self.directory).map_or_else(|_| file.clone(), Path::to_owned);
-        Ok(files.into_iter().chain(manifests).map(relative).collect())
+        files.iter().chain(&manifests).map(|file| self.relative(file)).collect()
+    }
+
+    /// A path in the directory, relative to that.
+    pub(crate) fn relative(&self, path: &Path) -> PathBuf {
+        path.strip_prefix(&self.directory).unwrap_or(path).to_owned()
     }
 
     /// See [`JobRecord::has_movable_vnodes`].

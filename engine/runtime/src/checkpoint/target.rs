@@ -75,6 +75,8 @@ pub struct Target {
     pub new_job: bool,
     /// The sinks' targets may have updates from after the savepoint that the job is rewound to.
     pub allows_stale_rows: bool,
+    /// The workers whose stored vnodes the others share, ascending. At least one worker must not be among them.
+    pub idle_workers: Vec<usize>,
 }
 
 impl Target {
@@ -82,7 +84,16 @@ impl Target {
     #[must_use]
     pub fn of_process(directory: &Path, shape: Shape, definition: &str, scratch: Scratch) -> Self {
         let (directory, definition) = (directory.to_owned(), definition.to_owned());
-        Self { volumes: vec![directory.clone()], directory, shape, definition, scratch, new_job: false, allows_stale_rows: false }
+        Self {
+            volumes: vec![directory.clone()],
+            directory,
+            shape,
+            definition,
+            scratch,
+            new_job: false,
+            allows_stale_rows: false,
+            idle_workers: Vec::new(),
+        }
     }
 
     /// A job with a process for each worker. The caller holds the lock of `directory`.

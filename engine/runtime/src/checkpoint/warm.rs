@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use tiderace_base::sync::lock;
 use tiderace_storage::{Checkpoint, Checkpoints, Device, FileName, LoadedShard, Shard, ShardOptions, read_checkpoint};
 
+use super::prefetched::Prefetched;
 use super::savepoint::newest_on_volume;
 use super::tables_failed;
 use crate::error::Result;
@@ -29,6 +30,7 @@ pub(super) type LastTables = Arc<Mutex<[Option<Checkpoint>; 2]>>;
 pub struct WarmState {
     /// By worker and core.
     slots: Mutex<BTreeMap<(usize, CoreId), Arc<Slot>>>,
+    pub(crate) prefetched: Arc<Prefetched>,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +58,7 @@ pub(crate) struct WarmCore {
     slot: Arc<Slot>,
     found: Content,
     pub(super) last: LastTables,
+    pub(crate) prefetched: Arc<Prefetched>,
 }
 
 impl Content {
@@ -115,9 +118,23 @@ impl WarmState {
     /// Loads the newest checkpoint in a copy of a worker's volume, for as many cores as `budget_bytes` has room.
     pub fn follow(&self, worker: usize, volume: &Path, budget_bytes: usize) -> Result<()> {
         newest_tables(worker, volume)?.into_iter().try_for_each(|(core, version)| {
-            let room_bytes = (budget_bytes / 100 * LOADING_PERCENT).saturating_sub(self.used_bytes(|_| true));
-            self.slot(worker, core).update(volume, (core, version), room_bytes).map(drop)
+            self.slot(worker, core).update(volume, (core, version), self.room_bytes(budget_bytes)).map(drop)
         })
+    }
+
+    /// How much more state may be loaded that no core needs yet.
+    pub(crate) fn room_bytes(&self, budget_bytes: usize) -> usize {
+        (budget_bytes / 100 * LOADING_PERCENT).saturating_sub(self.used_bytes(|_| true) + self.prefetched.used_bytes())
+    }
+
+    /// Frees what was fetched for a rescale, but has become none of its imports.
+    pub fn clear_unused_prefetched(&self) {
+        self.prefetched.clear_copies();
+    }
+
+    /// Frees what was fetched for a rescale, as that is over or was taken back. The caller removes the files.
+    pub fn clear_prefetched(&self) {
+        self.prefetched.clear();
     }
 
     /// Frees all state but that of the workers in `running`, and in `followed` as far as `budget_bytes` has room.
@@ -153,7 +170,7 @@ impl WarmState {
     pub(crate) fn take(&self, worker: usize, core: CoreId) -> WarmCore {
         let slot = self.slot(worker, core);
         let found = std::mem::replace(&mut *lock(&slot.content), Content::InUse);
-        WarmCore { core, slot, found, last: LastTables::default() }
+        WarmCore { core, slot, found, last: LastTables::default(), prefetched: self.prefetched.clone() }
     }
 }
 

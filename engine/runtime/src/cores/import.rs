@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use tiderace_storage::{Shard, read_import};
+use tiderace_storage::{LoadedShard, ShardOptions, read_import};
 
 use super::CorePlan;
 use super::state::{BUDGET_BYTES_MIN, CoreState};
@@ -30,7 +30,7 @@ pub(super) fn merge(
     (volume, moves): (&Path, &Moves),
     (core, catalog): (CoreId, &Catalog),
     (nodes, operators): (&mut [NodeState], &mut [Option<Box<dyn Operator>>]),
-    shard: &mut Shard,
+    CoreState { shard, warm, .. }: &mut CoreState,
 ) -> Result<()> {
     let Some(own) = moves.cores.get(&core.0) else { return Ok(()) };
     let (blocks_read, merged) = (plan.control.blocks_read(), Cell::new(0_u32));
@@ -38,7 +38,8 @@ pub(super) fn merge(
         let folder = Moves::folder(volume, core, index);
         let notes = moves.sources.get(&share.core).ok_or_else(|| damaged(&folder, "", "its start doesn't describe it"))?;
         let mut stored = Vec::from_iter(notes.iter().cloned().map(NodeState::from));
-        let [mut import, mut others] = load(plan, &folder, core, shard.budget_bytes() / IMPORT_BUDGET_PART)?;
+        let loaded = warm.as_ref().and_then(|warm| warm.prefetched.take_loaded(&folder));
+        let [mut import, mut others] = load(plan, &folder, loaded, core, shard.budget_bytes() / IMPORT_BUDGET_PART)?;
         catalog.restore_paired(&stored, &moves.origins, &mut import.shard)?;
 
         // The second part gets the records that are another core's, which only tables of an opaque layout have.
@@ -70,19 +71,34 @@ pub(super) fn merge(
     Ok(())
 }
 
-/// The records of an import, and an empty shard for those that turn out to be another core's.
-fn load(plan: &CorePlan, folder: &Path, core: CoreId, budget_bytes: usize) -> Result<[CoreState; 2]> {
+/// The records of an import, and an empty shard for those that turn out to be another core's. `loaded` has the records as
+/// they were before the rescale.
+fn load(
+    plan: &CorePlan,
+    folder: &Path,
+    loaded: Option<LoadedShard>,
+    core: CoreId,
+    budget_bytes: usize,
+) -> Result<[CoreState; 2]> {
     let (mut checkpoints, tables) = read_import(folder).map_err(|error| tables_failed(folder, &error))?;
     checkpoints.count_blocks_in(plan.control.blocks_read());
     let budget_bytes = budget_bytes.max(BUDGET_BYTES_MIN);
     let directory = plan.options.state_directory.as_deref().unwrap_or(folder);
     let open = |memory_bytes: usize, index: u16| {
-        let state_directory = (expected_bytes(&tables) > budget_bytes).then(|| directory.to_owned());
+        // What is in memory already stays there, but the records of other cores may be as many.
+        let may_spill = expected_bytes(&tables) > budget_bytes && (loaded.is_none() || index > 0);
+        let state_directory = may_spill.then(|| directory.to_owned());
         // Numbered from the top, so that the spill folders are apart from those of the job's cores.
         let id = CoreId(u16::MAX - 2 * core.0 - index);
         CoreState::open(&JobOptions { memory_bytes, cores: 1, state_directory, ..plan.options.clone() }, id)
     };
     let (mut import, others) = (open(budget_bytes, 0)?, open((budget_bytes / OTHERS_BUDGET_PART).max(BUDGET_BYTES_MIN), 1)?);
-    let restored = checkpoints.restore_some(&tables, &mut import.shard, &|_| true, &mut |_, _| true);
+    let restored = match loaded {
+        Some(loaded) => loaded.update(&mut checkpoints, &tables).map(|(loaded, read_bytes)| {
+            tracing::info!(core = core.0, read_bytes, "merging vnodes that are in memory");
+            import.shard = loaded.into_shard(ShardOptions { budget_bytes: usize::MAX });
+        }),
+        None => checkpoints.restore_some(&tables, &mut import.shard, &|_| true, &mut |_, _| true),
+    };
     restored.map(|()| [import, others]).map_err(|error| tables_failed(folder, &error))
 }

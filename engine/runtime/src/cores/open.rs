@@ -90,7 +90,7 @@ impl LoadedCore {
             (this.owners, this.down_since_us) = (this.owners.by_prefix(routes_by_prefix), down_since_us);
         }
         if let Some((moves, nodes)) = plan.checkpoints.as_deref().and_then(Coordinator::moves).zip(this.saved.as_mut()) {
-            import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state.shard)?;
+            import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state)?;
         }
         this.state.warm.iter().for_each(|warm| warm.set_used_bytes(this.state.shard.used_bytes()));
         this.checkpoints = folder.map(|folder| folder.start(&plan.control)).transpose()?;

@@ -1,10 +1,10 @@
 //! Makes backfills from state: the current rows of a stateful node, passed through stateless ones, in a file for each core.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
-use std::io::{BufWriter, Write as _};
-use std::path::PathBuf;
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::compute::cast;
@@ -13,10 +13,11 @@ use arrow::error::ArrowError;
 use tiderace_storage::{Shard, ShardOptions, TableId};
 
 use super::load::{CoreImage, open_state};
-use super::{Backfill, Origin, Target};
+use super::{Backfill, Migration, Origin, Target};
 use crate::batch::DeltaBatch;
 use crate::checkpoint::{Start, unusable};
 use crate::cores::backfill::encode_frame;
+use crate::cores::make_operators;
 use crate::cores::state::CoreState;
 use crate::error::{Diagnostic, Result};
 use crate::exchange::scatter::{Scatter, Scattered, VnodeMap, gather};
@@ -34,6 +35,8 @@ const GATHERED_FOLDER: CoreId = CoreId(u16::MAX - 2);
 pub(super) struct BackfillWriter<'a> {
     target: &'a Target,
     owners: VnodeMap,
+    /// For each worker, the folder that gets the files of its cores.
+    folders: Vec<PathBuf>,
     files: HashMap<PathBuf, BufWriter<File>>,
     /// The tables that a snapshot needs from all cores, and which core's table each part was.
     gathered: Option<(CoreState, HashSet<(CoreId, TableId)>)>,
@@ -60,7 +63,27 @@ impl Step<'_> {
 
 impl<'a> BackfillWriter<'a> {
     pub fn new(target: &'a Target, owners: VnodeMap) -> Self {
-        Self { target, owners, files: HashMap::new(), gathered: None }
+        Self { target, owners, folders: Vec::new(), files: HashMap::new(), gathered: None }
+    }
+
+    /// Writes to these `folders` from now on, one for each worker.
+    pub fn write_to(&mut self, folders: Vec<PathBuf>) {
+        self.folders = folders;
+    }
+
+    /// Adds the files that another worker has written to `folder` for a core.
+    pub fn append(&mut self, folder: &Path, core: usize, backfills: &[Backfill]) -> Result<()> {
+        for to in BTreeSet::from_iter(backfills.iter().map(Backfill::target)) {
+            let path = folder.join(Start::backfill_name(CoreId(core as u16), to.0, to.1));
+            match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => {
+                    let own = self.file(core, to)?.1;
+                    file.and_then(|mut file| io::copy(&mut file, own)).map_err(|error| unusable(&path, &error))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Copies this core's part of the other nodes' tables that the snapshot of node `at` reads. Returns whether it reads any.
@@ -143,8 +166,8 @@ impl<'a> BackfillWriter<'a> {
         Ok(())
     }
 
-    pub fn finish(self) -> Result<()> {
-        self.files.into_iter().try_for_each(|(path, mut file)| file.flush().map_err(|error| unusable(&path, &error)))
+    pub fn flush(&mut self) -> Result<()> {
+        self.files.iter_mut().try_for_each(|(path, file)| file.flush().map_err(|error| unusable(path, &error)))
     }
 
     /// Passes the rows of node `at` through `steps`, beginning on the new core `place`.
@@ -201,19 +224,34 @@ impl<'a> BackfillWriter<'a> {
         }
     }
 
-    fn write(&mut self, core: usize, batch: &DeltaBatch, (node, input): (usize, usize)) -> Result<()> {
-        let volume = &self.target.volumes[self.target.shape.worker_of(core)];
-        let path = Start::backfill_file(volume, CoreId(core as u16), node, input);
-        let failed = |error: std::io::Error| unusable(&path, &error);
+    fn write(&mut self, core: usize, batch: &DeltaBatch, to: (usize, usize)) -> Result<()> {
+        let (path, file) = self.file(core, to)?;
+        file.write_all(&encode_frame(batch)?).map_err(|error| unusable(&path, &error))
+    }
+
+    fn file(&mut self, core: usize, (node, input): (usize, usize)) -> Result<(PathBuf, &mut BufWriter<File>)> {
+        let folder = &self.folders[self.target.shape.worker_of(core)];
+        let path = folder.join(Start::backfill_name(CoreId(core as u16), node, input));
         let file = match self.files.entry(path.clone()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(new) => {
-                fs::create_dir_all(Start::folder(volume)).map_err(failed)?;
-                new.insert(BufWriter::new(File::create(&path).map_err(failed)?))
+                let file = fs::create_dir_all(folder).and_then(|()| File::create(&path));
+                new.insert(BufWriter::new(file.map_err(|error| unusable(&path, &error))?))
             }
         };
-        file.write_all(&encode_frame(batch)?).map_err(failed)
+        Ok((path, file))
     }
+}
+
+/// Whether the rows of some backfill may come from the tables of all cores together.
+pub(super) fn may_read_all_cores(migration: &Migration, graph: &Graph) -> Result<bool> {
+    for graph in migration.old.iter().chain([graph]).filter(|_| !migration.backfills.is_empty()) {
+        let (operators, _) = make_operators(graph, CoreId(0))?;
+        if operators.iter().flatten().filter_map(|operator| operator.state()).any(|state| !state.snapshot_sources().is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether a node only nets the changes of each epoch, which a snapshot doesn't need.

@@ -1,18 +1,12 @@
 //! Copies the vnodes that change owner from the volume that has them to `.start` on the volume that needs them.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
-use tiderace_base::sync::lock;
-use tiderace_storage::{Checkpoint, ImportWriter, export_chunk, read_checkpoint};
+use tiderace_storage::{ImportWriter, LoadedShard, ShardOptions, create_directory, export_chunk, export_manifest};
 
-use crate::checkpoint::{Moves, Share, Start, tables_failed, unusable};
+use crate::checkpoint::{EarlyCopy, Moves, Share, Start, WarmState, expected_bytes, tables_failed, unusable};
 use crate::error::Result;
-
-/// How many cores' manifests are kept in memory.
-const OPEN_MAX: usize = 256;
 
 /// Records that a core needs from a stored core.
 #[derive(Clone, Debug)]
@@ -21,19 +15,20 @@ pub struct Import {
     folder: PathBuf,
 }
 
-/// Asks a worker for the next chunk of an [`Import`].
+/// Records that a core will need from a running core if the job is rescaled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExpectedImport(pub(super) Share);
+
+/// Asks a worker for a part of an import.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChunkRequest {
     share: Share,
-    first_block: u64,
+    /// `None` asks for the list of all blocks.
+    blocks: Option<Vec<u8>>,
 }
 
-/// Answers [`ChunkRequest`]s. It needs no plan, so any process that has the files can.
-#[derive(Debug, Default)]
-pub struct Exports {
-    /// By folder and version, as decoding a long manifest costs more than a chunk.
-    open: Mutex<BTreeMap<(PathBuf, u64), Arc<Checkpoint>>>,
-}
+/// Gets the [answer](ChunkRequest::answer) of the worker that has the records.
+pub type Read<'a> = &'a mut dyn FnMut(&ChunkRequest) -> Result<Vec<u8>>;
 
 impl Import {
     /// What the start that was prepared in `volume` still lacks. The job can't start before all are [fetched](Self::fetch).
@@ -52,41 +47,82 @@ impl Import {
         self.share.worker
     }
 
-    /// Writes the chunks that `read` gets from that worker, durably. It begins anew if an earlier call has failed.
-    pub fn fetch(&self, read: &mut dyn FnMut(&ChunkRequest) -> Result<Vec<u8>>) -> Result<()> {
-        let failed = |error| tables_failed(&self.folder, &error);
-        if self.folder.exists() {
-            std::fs::remove_dir_all(&self.folder).map_err(|error| unusable(&self.folder, &error))?;
-        }
-        let mut writer = ImportWriter::create(&self.folder).map_err(failed)?;
-        let (mut request, mut bytes) = (ChunkRequest { share: self.share.clone(), first_block: 0 }, 0);
-        loop {
-            let chunk = read(&request)?;
-            bytes += chunk.len();
-            let Some(next) = writer.push(&chunk).map_err(failed)? else { break };
-            request.first_block = next;
-        }
+    /// Writes the records durably, and reads only those that `warm` has not [prefetched](ExpectedImport::prefetch). It begins anew
+    /// if an earlier call has failed.
+    pub fn fetch(&self, warm: &WarmState, read: Read<'_>) -> Result<()> {
+        let folder = &self.folder;
+        clear(folder)?;
+        // The folders may be on different file systems.
+        let early = warm.prefetched.take(&self.share).and_then(|mut early| early.writer.move_to(folder).ok().map(|()| early));
+        let EarlyCopy { mut writer, loaded } = early.unwrap_or_else(|| EarlyCopy::new(folder));
+        let bytes = follow(&mut writer, &self.share, folder, read)?;
+        writer.commit().map_err(|error| tables_failed(folder, &error))?;
+        loaded.into_iter().for_each(|loaded| warm.prefetched.keep_loaded(folder, loaded));
         tracing::info!(worker = self.share.worker, core = self.share.core, bytes, "fetched vnodes");
         Ok(())
     }
 }
 
-impl Exports {
-    /// Reads a chunk from a worker's checkpoint folder.
-    pub fn read(&self, volume: &Path, ChunkRequest { share, first_block }: &ChunkRequest) -> Result<Vec<u8>> {
-        let key = (volume.join(format!("core-{}", share.core)), share.version);
-        let failed = |error| tables_failed(&key.0, &error);
-        let known = lock(&self.open).get(&key).cloned();
-        let read = || read_checkpoint(&key.0, key.1).map(|(_, tables)| Arc::new(tables));
-        let tables = known.map_or_else(read, Ok).map_err(failed)?;
-        {
-            let mut open = lock(&self.open);
-            open.insert(key.clone(), tables.clone());
-            if open.len() > OPEN_MAX {
-                open.pop_first();
-            }
+impl ExpectedImport {
+    /// Brings the copy in `folder` up to the newest checkpoint, and loads it if all state in `warm` then fits into `budget_bytes`.
+    /// After an error, the next call goes on with the blocks that have arrived.
+    pub fn prefetch(&self, warm: &WarmState, folder: &Path, budget_bytes: usize, read: Read<'_>) -> Result<()> {
+        let failed = |error| tables_failed(folder, &error);
+        let mut copy = warm.prefetched.take(&self.0).map_or_else(|| clear(folder).map(|()| EarlyCopy::new(folder)), Ok)?;
+        let followed = follow(&mut copy.writer, &self.0, folder, read);
+        if followed.is_ok() {
+            // A copy whose sync has failed is not kept.
+            copy.writer.sync().map_err(failed)?;
+            let fits = expected_bytes(&copy.writer.checkpoint().map_err(failed)?) < warm.room_bytes(budget_bytes);
+            let empty = || LoadedShard::for_import(ShardOptions { budget_bytes });
+            let loaded = copy.loaded.take().filter(|_| fits).or_else(|| fits.then(empty));
+            copy.loaded = loaded.map(|loaded| copy.writer.load(loaded)).transpose().map_err(failed)?;
         }
-        let has_vnode = |vnode| share.has_vnode(vnode, tables.vnode_count());
-        export_chunk(&key.0, &tables, *first_block, &has_vnode, &mut share.filter(true)).map_err(failed)
+        warm.prefetched.keep(&self.0, copy);
+        followed.map(drop)
     }
+}
+
+impl EarlyCopy {
+    fn new(folder: &Path) -> Self {
+        Self { writer: ImportWriter::new(folder), loaded: None }
+    }
+}
+
+impl ChunkRequest {
+    /// Whether it asks for records, and not for the list of blocks.
+    #[must_use]
+    pub fn is_for_blocks(&self) -> bool {
+        self.blocks.is_some()
+    }
+
+    /// Reads from a worker's checkpoint folder. It needs no plan, so any process that has the files can.
+    pub fn answer(&self, volume: &Path) -> Result<Vec<u8>> {
+        let (share, folder) = (&self.share, volume.join(format!("core-{}", self.share.core)));
+        let answer = match &self.blocks {
+            Some(blocks) => export_chunk(&folder, blocks, &mut share.filter(true)),
+            None => export_manifest(&folder, Some(share.version).filter(|version| *version > 0)),
+        };
+        answer.map_err(|error| tables_failed(&folder, &error))
+    }
+}
+
+/// Removes a folder, and creates the one above it.
+fn clear(folder: &Path) -> Result<()> {
+    let removed = if folder.exists() { std::fs::remove_dir_all(folder) } else { Ok(()) };
+    removed.and_then(|()| folder.parent().map_or(Ok(()), create_directory)).map_err(|error| unusable(folder, &error))
+}
+
+/// Adds the blocks of `share` that the copy in `folder` lacks, and returns their size.
+fn follow(writer: &mut ImportWriter, share: &Share, folder: &Path, read: Read<'_>) -> Result<usize> {
+    let failed = |error| tables_failed(folder, &error);
+    let (mut request, mut bytes) = (ChunkRequest { share: share.clone(), blocks: None }, 0);
+    writer.follow(&read(&request)?, &|vnode, count| share.has_vnode(vnode, count)).map_err(failed)?;
+    while let Some(blocks) = writer.request() {
+        request.blocks = Some(blocks);
+        let chunk = read(&request)?;
+        bytes += chunk.len();
+        writer.push(&chunk).map_err(failed)?;
+    }
+    Ok(bytes)
 }

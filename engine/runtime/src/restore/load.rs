@@ -1,5 +1,7 @@
 //! Loads a stored core's state outside a running job.
 
+use std::path::PathBuf;
+
 use tiderace_storage::{Shard, read_checkpoint};
 
 use super::{Scratch, StoredCheckpoint};
@@ -57,13 +59,25 @@ pub(super) struct CoreImage {
 impl CoreImage {
     /// Loads a core of `stored`. `graph` is the plan that wrote it, and the core gets one of `shares` parts of the memory.
     pub fn load(stored: &StoredCheckpoint, core: usize, graph: &Graph, scratch: &Scratch, shares: usize) -> Result<Self> {
-        let id = CoreId(core as u16);
-        let mut state = open_state(scratch, shares, STORED_FOLDER)?;
-        let mut note = stored.note(core)?;
-        let (folder, version) = stored.tables_of(core);
+        let note = stored.note(core)?;
+        let owners = VnodeMap::new(stored.checkpoint().owners.clone(), stored.shape().cores).by_prefix(note.routes_by_prefix);
+        Self::load_from(
+            stored.tables_of(core),
+            (CoreId(core as u16), note, owners),
+            graph,
+            open_state(scratch, shares, STORED_FOLDER)?,
+        )
+    }
+
+    /// Loads the tables of a `version` in `folder` into an empty `state`.
+    pub fn load_from(
+        (folder, version): (PathBuf, u64),
+        (id, mut note, owners): (CoreId, CoreNote, VnodeMap),
+        graph: &Graph,
+        mut state: CoreState,
+    ) -> Result<Self> {
         let (mut checkpoints, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
         restore_tables(&folder, &mut checkpoints, &tables, &mut note, &mut state.shard)?;
-        let owners = VnodeMap::new(stored.checkpoint().owners.clone(), stored.shape().cores).by_prefix(note.routes_by_prefix);
         let (_, catalog) = make_operators(graph, id)?;
         let nodes = catalog.restore(graph, states(note), &mut state.shard)?;
         Ok(Self { id, state, nodes, catalog, owners })

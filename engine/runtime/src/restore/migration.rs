@@ -75,6 +75,12 @@ impl Migration {
         Self { record, nodes, backfills: Vec::new(), old: None, skips_downtime: false }
     }
 
+    /// Whether it converts records. That may still be refused because of what they are.
+    #[must_use]
+    pub fn converts(&self) -> bool {
+        self.nodes.iter().any(|origin| matches!(origin, Origin::Converted(..)))
+    }
+
     /// Whether there may be rows to process although the stored job had read all its input.
     pub(super) fn has_new_work(&self, graph: &Graph) -> bool {
         let is_new_source =

@@ -15,21 +15,23 @@ mod load;
 mod migration;
 mod owners;
 mod rescale;
+mod rewrite;
+mod shares;
 mod transfer;
 
 use std::path::{Path, PathBuf};
 
 use tiderace_protocol::{Checkpoint, CorePart, Part};
 
-pub use self::imports::{ChunkRequest, Exports, Import};
+pub use self::imports::{ChunkRequest, ExpectedImport, Import};
 pub use self::load::StoredNode;
 pub use self::migration::{Backfill, Migration, Origin};
 pub use self::owners::vnodes_changing_workers;
 use self::rescale::Rescale;
-use self::transfer::Transfer;
+pub use self::rewrite::{PendingRewrite, RewriteStep};
 use crate::checkpoint::{
-    CheckpointOptions, Moves, NodeState, Start, StartNode, Volume, claim_directory, definition_hash, hand_over, lock, new_job_id,
-    purge_job, staged, unusable,
+    CheckpointOptions, Moves, NodeState, RewriteOrder, Start, StartNode, Volume, WarmState, claim_directory, definition_hash,
+    hand_over, lock, new_job_id, purge_job, staged, unusable,
 };
 pub use crate::checkpoint::{Scratch, Shape, StoredCheckpoint, Target, worker_volume};
 use crate::connect::{EditContext, WriteHistory};
@@ -47,6 +49,8 @@ pub struct Prepared {
     pub is_staged: bool,
     /// There is new work, so the job must run even if it had finished: set [`CheckpointOptions::reopens_finished`].
     pub reopens_finished: bool,
+    /// Those of [`Target::idle_workers`] that own no vnodes indeed.
+    pub idle_workers: Vec<usize>,
 }
 
 /// What a start is prepared from.
@@ -65,13 +69,15 @@ pub struct Request<'a> {
     pub progress: &'a dyn Fn(&str),
     /// Ends a long check of the job's sources.
     pub is_cancelled: &'a dyn Fn() -> bool,
-    /// Called before the target's own checkpoint is rewritten. Until then, only the volumes' manifests and notes are read.
+    /// Called before the stored checkpoint's tables are read here. Until then, only its manifests and notes are.
     pub fetch: &'a dyn Fn() -> Result<()>,
-    /// Called instead of `fetch` if vnodes only move and there are `exporters`. The files of the sinks of workers that go are read.
+    /// Called instead of `fetch` if `exporters` read the target's own tables. The files of the sinks of workers that go are read.
     pub fetch_outboxes: &'a dyn Fn() -> Result<()>,
     /// The first and the last worker whose tables are on other machines. Vnodes that leave them are not copied here: each worker
     /// then fetches its [missing imports](Import::missing).
     pub exporters: Option<(usize, usize)>,
+    /// With `exporters`: each worker can plan the migration again, and does its part of a [rewrite](PendingRewrite).
+    pub can_plan_again: bool,
 }
 
 impl std::fmt::Debug for Request<'_> {
@@ -99,6 +105,7 @@ impl<'a> Request<'a> {
             fetch: &|| Ok(()),
             fetch_outboxes: &|| Ok(()),
             exporters: None,
+            can_plan_again: false,
         }
     }
 }
@@ -141,20 +148,24 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         replaced_job: own.as_ref().filter(|_| is_imported).map(|own| own.job().to_owned()),
         ..Start::default()
     };
-    let (mut prepared, mut moves) = (Prepared::default(), Vec::new());
+    let (mut prepared, mut work) = (Prepared::default(), Work::default());
     if let Some(stored) = stored {
         // A savepoint of a finished job must reach the directory, too, or the next start would run the job again.
         prepared.reopens_finished = is_imported || migration.has_new_work(graph);
         if !stored.is_finished() || prepared.reopens_finished {
             check_sources(request, stored, &target.directory)?;
         }
-        prepared.is_staged = is_imported || target.new_job || !fits_in_place(stored, graph, migration, target);
+        let changed = owners::of_start(stored, graph, target.shape, &target.idle_workers);
+        prepared.is_staged =
+            is_imported || target.new_job || changed.is_some() || !fits_in_place(stored, graph, migration, target);
+        let owners = changed.unwrap_or_else(|| stored.checkpoint().owners.clone());
+        prepared.idle_workers = owners::idle_workers(&owners, target.shape);
         if prepared.is_staged || stored.record().is_some() {
             start.nodes = start_nodes(stored, graph, migration, prepared.is_staged)?;
         }
         if prepared.is_staged {
             let checkpoint;
-            (checkpoint, moves) = stage(request, stored, target, &volumes).inspect_err(|_| drop(discard(target)))?;
+            (checkpoint, work) = stage(request, stored, target, owners, &volumes).inspect_err(|_| drop(discard(target)))?;
             // With other cores every record is put in its place.
             start.has_movable_vnodes |= stored.shape().cores != target.shape.cores;
             (start.from, start.staged_job) = (Some((checkpoint.run, checkpoint.version)), Some(checkpoint.job));
@@ -163,7 +174,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
     let is_superseded =
         |volume: &&Volume| (volume.newest.is_some() || volume.last_run > 0) && !target.volumes.contains(&volume.path);
     let mut superseded: Vec<PathBuf> = volumes.iter().filter(is_superseded).map(|volume| volume.path.clone()).collect();
-    let mut moves = moves.into_iter();
+    let (mut moves, mut rewrites) = (work.moves.into_iter(), work.rewrites.into_iter());
     for path in &target.volumes {
         let options = CheckpointOptions {
             directory: path.clone(),
@@ -173,8 +184,8 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         };
         let replaces = volumes.iter().find(|volume| volume.path == *path).and_then(|volume| volume.newest);
         let superseded = std::mem::take(&mut superseded);
-        Start { replaces, definition: definition_hash(&options), superseded, moves: moves.next(), ..start.clone() }
-            .write(path)?;
+        let (moves, rewrite) = (moves.next(), rewrites.next());
+        Start { replaces, definition: definition_hash(&options), superseded, moves, rewrite, ..start.clone() }.write(path)?;
     }
     Ok(prepared)
 }
@@ -207,9 +218,9 @@ fn source_state<'a>(stored: &StoredCheckpoint, states: &'a [NodeState], name: &s
     stored.record().map_or_else(|| states.iter().find(|state| state.name == name), |_| states.get(old))
 }
 
-/// Whether each core can load its own folder, without a change to any record.
+/// Whether each core of an unchanged shape can load its own folder, without a change to any record.
 fn fits_in_place(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, target: &Target) -> bool {
-    if stored.shape() != target.shape || stored.volumes() != target.volumes || !migration.backfills.is_empty() {
+    if stored.volumes() != target.volumes || !migration.backfills.is_empty() {
         return false;
     }
     if stored.record().is_none() {
@@ -271,23 +282,35 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
     Ok(nodes)
 }
 
-/// Writes the stored checkpoint in the target's plan and shape. Also returns each worker's moves, unless the state was rewritten.
+/// What a staged checkpoint leaves to each worker. At most one list isn't empty.
+#[derive(Default)]
+struct Work {
+    moves: Vec<Moves>,
+    rewrites: Vec<RewriteOrder>,
+}
+
+/// Writes the stored checkpoint in the target's plan and shape.
 fn stage(
     request: Request<'_>,
     stored: &StoredCheckpoint,
     target: &Target,
+    owners: Vec<u16>,
     volumes: &[Volume],
-) -> Result<(Checkpoint, Vec<Moves>)> {
+) -> Result<(Checkpoint, Work)> {
     let Request { graph, migration, .. } = request;
-    let owners = owners::rebalance(&stored.checkpoint().owners, stored.shape(), target.shape);
     // The directory's own checkpoints and runs may be ahead of a savepoint's.
     let version = volumes.iter().filter_map(|volume| volume.newest).map(|(_, version)| version).fold(stored.version(), u64::max);
     let is_own = stored.directory() == target.directory && !target.new_job;
     let can_move = is_own && stored.has_movable_vnodes() && keeps_records(graph, migration);
     let rescale = if can_move { Rescale::plan(stored, graph, migration, target, &owners)? } else { None };
-    let (cores, moves) = match rescale {
-        Some(rescale) => (move_vnodes(request, stored, target, &rescale, version)?, rescale.moves),
-        None => (rewrite(request, stored, target, &owners, version)?, Vec::new()),
+    let (cores, work) = match rescale {
+        Some(rescale) => {
+            (move_vnodes(request, stored, target, &rescale, version)?, Work { moves: rescale.moves, rewrites: Vec::new() })
+        }
+        None => {
+            let (cores, rewrites) = rewrite::rewrite(request, stored, target, (&owners, version))?;
+            (cores, Work { moves: Vec::new(), rewrites })
+        }
     };
     let part = |cores: &[CorePart]| Part { cores: cores.to_vec(), ..Part::default() };
     let mut checkpoint = Checkpoint {
@@ -300,7 +323,7 @@ fn stage(
     };
     let is_published = hand_over(stored, target, request.plan_again, &mut checkpoint)?;
     target.volumes.iter().try_for_each(|volume| staged::write_manifest(volume, &checkpoint, is_published))?;
-    Ok((checkpoint, moves))
+    Ok((checkpoint, work))
 }
 
 /// Writes the cores' notes as `version`, and their imports from the volumes that are here.
@@ -314,49 +337,13 @@ fn move_vnodes(
     (if request.exporters.is_some() { request.fetch_outboxes } else { request.fetch })()?;
     let is_here = |import: &Import| request.exporters.is_none_or(|(first, last)| !(first..=last).contains(&import.worker()));
     let imports = rescale.moves.iter().zip(&target.volumes).flat_map(|(moves, volume)| Import::all(moves, volume));
-    let (imports, exports) = (Vec::from_iter(imports.filter(is_here)), Exports::default());
+    let imports = Vec::from_iter(imports.filter(is_here));
     for (at, import) in imports.iter().enumerate() {
         (request.progress)(&format!("copying the vnodes that change cores, part {} of {}", at + 1, imports.len()));
-        import.fetch(&mut |chunk| exports.read(&stored.volumes()[import.worker()], chunk))?;
+        import.fetch(&WarmState::default(), &mut |chunk| chunk.answer(&stored.volumes()[import.worker()]))?;
     }
     let write = |(core, note): (usize, _)| {
-        staged::write_note(&target.volumes[target.shape.worker_of(core)], CoreId(core as u16), version, note)
+        staged::write_note(&Start::folder(&target.volumes[target.shape.worker_of(core)]), CoreId(core as u16), version, note)
     };
     rescale.notes.iter().enumerate().map(write).collect()
-}
-
-/// Loads all state, and writes the cores' tables and notes as `version`, and their backfills.
-fn rewrite(
-    request: Request<'_>,
-    stored: &StoredCheckpoint,
-    target: &Target,
-    owners: &[u16],
-    version: u64,
-) -> Result<Vec<CorePart>> {
-    let Request { graph, migration, progress, .. } = request;
-    let Some(old) = &migration.old else {
-        let message = format!(
-            "cannot move the state in {}: the SQL that wrote it cannot be planned any more",
-            stored.directory().display()
-        );
-        return Err(Diagnostic::new(Code::CheckpointMismatch, message)
-            .hint(format!("resume once on {} and without changes to the queries; then make the change", stored.shape())));
-    };
-    if stored.directory() == target.directory {
-        (request.fetch)()?;
-    }
-    let mut transfer = Transfer::new(stored, old, graph, migration, target, owners)?;
-    for core in 0..stored.shape().cores {
-        progress(&format!("reading the state of core {} of {}", core + 1, stored.shape().cores));
-        transfer.add_core(core)?;
-    }
-    let (mut new_cores, mut parts) = (transfer.finish()?, Vec::new());
-    for (core, new) in new_cores.cores.iter_mut().enumerate() {
-        progress(&format!("writing the state of core {} of {}", core + 1, target.shape.cores));
-        let (volume, note) = (&target.volumes[target.shape.worker_of(core)], new.note());
-        let place = (version, target.shape.max_parallelism);
-        parts.push(staged::write_core(volume, CoreId(core as u16), place, &mut new.state.shard, &note)?);
-    }
-    new_cores.write_backfills()?;
-    Ok(parts)
 }

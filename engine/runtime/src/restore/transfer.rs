@@ -1,11 +1,15 @@
 //! Moves the state of the stored cores to the cores of the next run, one node at a time.
 
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use tiderace_protocol::CorePart;
 use tiderace_storage::{Shard, TableId};
 
 use super::backfill::BackfillWriter;
-use super::load::{CoreImage, open_state};
+use super::load::{CoreImage, STORED_FOLDER, open_state};
 use super::{Backfill, Migration, Origin, StoredCheckpoint, Target};
-use crate::checkpoint::NodeState;
+use crate::checkpoint::{NodeState, staged};
 use crate::cores::state::CoreState;
 use crate::cores::{make_operators, source};
 use crate::error::{Diagnostic, Result};
@@ -26,72 +30,81 @@ pub(super) struct Transfer<'a> {
     graph: &'a Graph,
     migration: &'a Migration,
     target: &'a Target,
-    /// The memory is shared by the new cores, one stored core and the node in transit.
+    /// The memory is shared by the own new cores, all other new ones together, one stored core and the node in transit.
     shares: usize,
     pub cores: Vec<CoreImage>,
-    /// For each source node, its state on each stored core so far.
-    sources: Vec<Vec<NodeState>>,
-    backfills: BackfillWriter<'a>,
+    pub backfills: BackfillWriter<'a>,
 }
 
+/// The states of a stored core's nodes, and whether it keeps its keys as nothing about their routing changes.
+pub(super) type StoredStates = (Vec<NodeState>, bool);
+
 impl<'a> Transfer<'a> {
+    /// Only the `own` cores stay here. The others get their part in files.
     pub fn new(
         stored: &'a StoredCheckpoint,
         old: &'a Graph,
         graph: &'a Graph,
         migration: &'a Migration,
         target: &'a Target,
-        owners: &[u16],
+        (owners, own): (&[u16], Range<usize>),
     ) -> Result<Self> {
-        let shares = target.shape.cores + 2;
+        let others = target.shape.cores - own.len();
+        let shares = own.len() + others.min(1) + 2;
         let owners = VnodeMap::new(owners.to_vec(), target.shape.cores);
         let empty = |core: usize| {
             let id = CoreId(core as u16);
             let nodes = graph.nodes.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }).collect();
+            let shares = if own.contains(&core) { shares } else { shares * others };
             let (state, (_, catalog)) = (open_state(&target.scratch, shares, id)?, make_operators(graph, id)?);
             Ok(CoreImage { id, state, nodes, catalog, owners: owners.clone() })
         };
         let cores = (0..target.shape.cores).map(empty).collect::<Result<_>>()?;
-        let (sources, backfills) = (vec![Vec::new(); graph.nodes.len()], BackfillWriter::new(target, owners));
-        Ok(Self { stored, old, graph, migration, target, shares, cores, sources, backfills })
+        Ok(Self { stored, old, graph, migration, target, shares, cores, backfills: BackfillWriter::new(target, owners) })
     }
 
-    /// Adds the state of a stored core. Call it for each, in ascending order.
-    pub fn add_core(&mut self, core: usize) -> Result<()> {
+    /// Adds the tables and numbers of a stored core. Call it in ascending order.
+    pub fn add_core(&mut self, core: usize) -> Result<StoredStates> {
         let (graph, migration) = (self.graph, self.migration);
         let mut from = CoreImage::load(self.stored, core, self.old, &self.target.scratch, self.shares)?;
         // First, as a node's tables are dropped once they are moved.
         for source in migration.backfills.iter().filter_map(Backfill::stored_source) {
             self.backfills.gather_sources(&mut from, self.old, source)?;
         }
-        // A core keeps its keys if nothing about their routing changes.
         let stays = self.cores.get(core).is_some_and(|new| new.owners.routes_like(&from.owners));
         let mut transit = open_state(&self.target.scratch, self.shares, TRANSIT_FOLDER)?;
         for (at, origin) in migration.nodes.iter().enumerate() {
-            let Some(old) = origin.old() else { continue };
-            let (node, state) = (&graph.nodes[at], &from.nodes[old]);
-            // A node waits for the slowest core that it takes keys from.
-            for new in self.cores.iter_mut().filter(|new| !stays || new.id == from.id) {
-                let watermark_us = &mut new.nodes[at].watermark_us;
-                *watermark_us = watermark_us.iter().chain(&state.watermark_us).min().copied();
-            }
-            match &node.role {
-                Role::Source(_) => self.sources[at].push(state.clone()),
-                Role::Operator(_) => {
-                    let moved = self.move_operator(&mut from, &mut transit, at, stays);
-                    moved.map_err(|failure| at_node(failure, "operator", &node.name))?;
-                    if !self.is_needed_after(old, at) {
-                        drop_tables(&mut from.state.shard, old);
-                    }
-                }
-                Role::Union | Role::Sink(_) => {}
+            let (Some(old), Role::Operator(_)) = (origin.old(), &graph.nodes[at].role) else { continue };
+            let moved = self.move_operator(&mut from, &mut transit, at, stays);
+            moved.map_err(|failure| at_node(failure, "operator", &graph.nodes[at].name))?;
+            if !self.is_needed_after(old, at) {
+                drop_tables(&mut from.state.shard, old);
             }
         }
         // Last, as opening an operator may change its tables.
         for backfill in &migration.backfills {
             self.backfills.add_stored_rows(backfill, &mut from, self.old, graph)?;
         }
-        Ok(())
+        Ok((from.nodes, stays))
+    }
+
+    /// Adds what another worker has made of its stored cores for the new core at `index`, and written to `folder` as `version`.
+    pub fn add_part(&mut self, index: usize, folder: &Path, version: u64) -> Result<()> {
+        let (graph, core) = (self.graph, &mut self.cores[index]);
+        let state = open_state(&self.target.scratch, self.shares, STORED_FOLDER)?;
+        let image = (core.id, staged::read_note(folder, core.id, version)?, core.owners.clone());
+        let mut part = CoreImage::load_from((folder.join(format!("core-{}", core.id)), version), image, graph, state)?;
+        let with_tables = Vec::from_iter(part.state.shard.table_bytes().map(|(table, _)| TableIds::node_of(table).0 as usize));
+        for at in 0..graph.nodes.len() {
+            let has_state = with_tables.contains(&at) || !part.nodes[at].numbers.is_empty();
+            let Some(mut operator) = has_state.then(|| core.placed(graph, at)).transpose()?.flatten() else { continue };
+            let parts = vec![StatePart::new(&mut core.state.shard, &mut core.nodes[at].numbers)];
+            let from = StatePart::new(&mut part.state.shard, &mut part.nodes[at].numbers);
+            let moved = operator.redistribute(from, &mut Redistribution::new(parts, core.id, &|_| 0));
+            moved.map_err(|failure| at_node(failure, "operator", &graph.nodes[at].name))?;
+            drop_tables(&mut part.state.shard, at);
+        }
+        self.backfills.append(folder, usize::from(core.id.0), &self.migration.backfills)
     }
 
     /// Whether a stored node's tables are read again after those of the new node `at` are made.
@@ -134,27 +147,59 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Deals out the sources' positions, once all stored cores are added.
-    pub fn finish(mut self) -> Result<Self> {
+    /// Writes each core to the folder of its worker, with the watermarks and positions of `nodes`, and then the rows that it has
+    /// for backfills. Returns the cores' parts in checkpoint `version`.
+    pub fn write_cores(
+        &mut self,
+        nodes: Vec<Vec<NodeState>>,
+        (folders, version): (&[PathBuf], u64),
+        progress: &dyn Fn(&str),
+    ) -> Result<Vec<CorePart>> {
+        let (shape, mut parts) = (self.target.shape, Vec::new());
         self.backfills.drop_gathered();
-        for (at, states) in std::mem::take(&mut self.sources).into_iter().enumerate().filter(|(_, states)| !states.is_empty()) {
-            let node = &self.graph.nodes[at];
-            let states = deal_source(self.stored, self.target, node, states)?;
-            for (new, state) in self.cores.iter_mut().zip(states) {
-                new.nodes[at] = NodeState { name: node.name.clone(), ..state };
+        for (core, nodes) in self.cores.iter_mut().zip(nodes) {
+            progress(&format!("writing the state of core {} of {}", core.id.0 + 1, shape.cores));
+            for ((own, state), node) in core.nodes.iter_mut().zip(nodes).zip(&self.graph.nodes) {
+                let numbers = if matches!(node.role, Role::Source(_)) { state.numbers } else { std::mem::take(&mut own.numbers) };
+                *own = NodeState { numbers, ..state };
             }
+            let (folder, note) = (&folders[shape.worker_of(usize::from(core.id.0))], core.note());
+            parts.push(staged::write_core(folder, core.id, (version, shape.max_parallelism), &mut core.state.shard, &note)?);
         }
-        Ok(self)
-    }
-
-    /// Call it after the cores are written: it opens their operators.
-    pub fn write_backfills(mut self) -> Result<()> {
+        // Last, as it opens their operators.
         let origins = &self.migration.nodes;
         for backfill in &self.migration.backfills {
             self.cores.iter_mut().try_for_each(|core| self.backfills.add_insertions(backfill, core, self.graph, origins))?;
         }
-        self.backfills.finish()
+        self.backfills.flush().map(|()| parts)
     }
+}
+
+/// The watermark and the position of each node on each core of the next run, given the states of all stored cores.
+pub(super) fn deal_nodes(
+    stored: &StoredCheckpoint,
+    (graph, migration): (&Graph, &Migration),
+    target: &Target,
+    old: &[StoredStates],
+) -> Result<Vec<Vec<NodeState>>> {
+    let mut cores = vec![Vec::new(); target.shape.cores];
+    for (node, origin) in graph.nodes.iter().zip(&migration.nodes) {
+        let old = origin
+            .old()
+            .map(|from| old.iter().map(move |(states, stays)| (states.get(from).cloned().unwrap_or_default(), *stays)));
+        let old = Vec::from_iter(old.into_iter().flatten());
+        // A node waits for the slowest core that it takes keys from.
+        let of_core = |core: usize| {
+            let givers = old.iter().enumerate().filter(|(from, (_, stays))| !stays || *from == core);
+            NodeState { watermark_us: givers.filter_map(|(_, (state, _))| state.watermark_us).min(), ..NodeState::default() }
+        };
+        let mut states = Vec::from_iter((0..cores.len()).map(of_core));
+        if matches!(node.role, Role::Source(_)) && !old.is_empty() {
+            states = deal_source(stored, target, node, old.into_iter().map(|(state, _)| state).collect())?;
+        }
+        cores.iter_mut().zip(states).for_each(|(core, state)| core.push(NodeState { name: node.name.clone(), ..state }));
+    }
+    Ok(cores)
 }
 
 /// The state of a source on each core of the next run, from its `states` on the stored ones.

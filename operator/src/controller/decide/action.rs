@@ -1,6 +1,7 @@
 //! The actions that `decide` returns. All are idempotent, so they are safe to repeat after a crash.
 
 use tiderace_crds::admin::StopMode;
+use tiderace_crds::admin::v1::PrefetchRequest;
 use tiderace_crds::v1alpha1::StreamingJobStatus;
 
 use super::PodFacts;
@@ -132,6 +133,8 @@ pub enum StateAction {
     EndRestore,
     /// Writes the StatefulSet of the running epoch with what is left of its order: without its donors, or with spare pods.
     ScaleSet { seen: String, replicas: u32 },
+    /// Has running pods fetch the vnodes that a rescale will give them.
+    Prefetch { pods: Vec<PodFacts>, request: PrefetchRequest },
     /// Has pods that are stopped or spare go on in the deployed epoch.
     RescalePods { pods: Vec<PodFacts> },
     /// Deletes the claim of a worker that the job no longer has, or whose volume is lost.

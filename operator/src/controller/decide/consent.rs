@@ -1,12 +1,15 @@
 //! Holds back a change that would lose state or cannot work, while the old workers keep running.
 
 use jiff::SignedDuration;
-use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, OperatorChange, PlanCheckReply, RestoreMode, StateOutcome, StatePolicy};
+use tiderace_crds::admin::v1::{
+    AbsentWorker, CHECKPOINT_FORMAT, OperatorChange, PlanCheckReply, RestoreMode, StateOutcome, StatePolicy,
+};
 use tiderace_crds::v1alpha1::{OrderStage, Plan, UpgradeMode};
 
 use super::order::{UNREPORTED_FORMAT, allows_dropping, awaits_snapshot, has_checkpoint, state_owner, wants_restore};
 use super::verdict::Verdict;
-use super::{Pass, Reason, find};
+use super::{Pass, Reason, find, is_among, ordered_absent};
+use crate::controller::render::names;
 use crate::snapshots::RestoreFacts;
 
 /// How long a change waits for a snapshot that is being copied from the workers.
@@ -77,23 +80,26 @@ impl Pass<'_> {
 
     /// Why no change can begin while survivors do the work of lost workers.
     pub(super) fn unavailable_worker(&self) -> Option<Reason> {
-        self.wait_for_workers("change")
+        self.wait_for_workers("change", &self.absent_from_change())
     }
 
     /// Why a restart that is due has to wait. Like a change, it would stop a job that runs, and could not start it again.
     pub(super) fn held_restart(&self) -> Option<Reason> {
         let is_due = self.is_restart_requested() || self.is_restart_ordered() || self.pods().any(|pod| pod.has_stale_secrets);
         let runs = self.status.operation.is_none() && self.status.outcome.is_none();
-        self.wait_for_workers("restart").filter(|_| is_due && runs)
+        self.wait_for_workers("restart", ordered_absent(&self.status)).filter(|_| is_due && runs)
     }
 
-    fn wait_for_workers(&self, what: &str) -> Option<Reason> {
-        let message = match self.stuck_pod() {
+    /// The start goes on without the `absent` workers.
+    fn wait_for_workers(&self, what: &str, absent: &[AbsentWorker]) -> Option<Reason> {
+        let awaited = Vec::from_iter(self.missing_workers().filter(|ordinal| !is_among(absent, *ordinal)));
+        let stuck = awaited.iter().find(|ordinal| self.is_stuck(**ordinal));
+        let message = match stuck.map(|ordinal| names::pod(&self.job.name, *ordinal)) {
             Some(pod) => format!(
                 "the {what} waits for the pod {pod}, whose node is unreachable or drained: recover, uncordon or delete the node"
             ),
             // A start makes up for only one volume that is empty or outdated.
-            None if self.keeps_copies() && self.hosts.len() > 1 => {
+            None if self.keeps_copies() && self.hosts.len() > 1 && !awaited.is_empty() => {
                 format!("the {what} waits until at most one worker is missing; the condition WorkerMissing names them")
             }
             None => return None,

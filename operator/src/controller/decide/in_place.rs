@@ -1,41 +1,51 @@
 //! A change of the number of workers that keeps their pods.
 //!
 //! ```text
-//! spare pods start while rows flow ─▶ Draining ─▶ Starting: each pod is told the next epoch
+//! while rows flow: spare pods start ─▶ all prefetch their new vnodes ─▶ Draining ─▶ Starting: each pod is told the next epoch
 //! ```
 //! Spare pods belong to the running epoch and do nothing, so they need no operation. Whatever goes wrong later leads to the step
 //! Stopping, which replaces all pods.
 
 use jiff::SignedDuration;
 use tiderace_crds::admin::WorkerState;
-use tiderace_crds::admin::v1::{StatePolicy, StatusReply};
+use tiderace_crds::admin::v1::{AbsentWorker, PrefetchRequest, StatePolicy, StatusReply};
 use tiderace_crds::v1alpha1::{MemberStatus, Operation, OrderStage, Restarts};
 
-use super::{MISSING_MS, Pass, PodFacts, Reason, SetFacts, StateAction, Target, find, pod_count, wants_restore};
+use super::{
+    MISSING_MS, Pass, PodFacts, REQUEUE_MS, Reason, SetFacts, StateAction, Target, find, is_among, pod_count, wants_restore,
+};
 use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, names};
 
 /// How long after rows began to flow a rescale waits for the end of the change before it. After that it replaces the pods.
 const PREVIOUS_CHANGE_WAIT: SignedDuration = SignedDuration::from_secs(60);
 /// A pod whose worker still answers from the old epoch after this time is replaced.
 const FOLLOW_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
+/// The progress of prefetching is shown in such steps, as each changes the status.
+const PROGRESS_STEP_MIB: u64 = 64;
 
 impl Pass<'_> {
     /// Whether the manifest asks only for another size, and all workers run and can follow.
     fn may_keep_pods(&self) -> bool {
-        let (Target::Revision(revision), Some(deployed)) = (&self.observed.target, &self.status.deployed) else { return false };
-        let can_follow =
-            |ordinal| self.reply(ordinal).is_some_and(|reply| reply.can_rescale && reply.state == WorkerState::Running);
-        // The template of a single worker has no peers, so each spare pod would run the whole job.
-        self.has_several()
-            && self.observed.change.is_rescale
-            && deployed.renderer_version == RENDERER_VERSION
-            && self.status.operation.is_none()
-            && self.status.outcome.is_none()
+        let Target::Revision(revision) = &self.observed.target else { return false };
+        self.observed.change.is_rescale
             && self.policy(revision, false) != StatePolicy::Stateless
             && !wants_restore(self.job, &self.status)
             && !self.is_restart_requested()
-            && self.hosts.is_empty()
-            && (0..self.count()).all(can_follow)
+            && self.can_follow(&[])
+    }
+
+    /// Whether all workers but the `absent` ones run, and can go on in another epoch.
+    pub(super) fn can_follow(&self, absent: &[AbsentWorker]) -> bool {
+        let can_follow = |ordinal| {
+            !self.hosts.contains_key(&ordinal)
+                && self.reply(ordinal).is_some_and(|reply| reply.can_rescale && reply.state == WorkerState::Running)
+        };
+        // The template of a single worker has no peers, so each spare pod would run the whole job.
+        self.has_several()
+            && self.status.deployed.as_ref().is_some_and(|deployed| deployed.renderer_version == RENDERER_VERSION)
+            && self.status.operation.is_none()
+            && self.status.outcome.is_none()
+            && (0..self.count()).filter(|ordinal| !is_among(absent, *ordinal)).all(can_follow)
     }
 
     /// Whether the change that begins now, with `image`, keeps the pods.
@@ -44,7 +54,7 @@ impl Pass<'_> {
         has_image && self.may_keep_pods() && !self.awaits_change()
     }
 
-    fn spare_pod(&self, ordinal: u32) -> Option<&PodFacts> {
+    fn pod_of(&self, ordinal: u32) -> Option<&PodFacts> {
         self.observed.pods.iter().find(|pod| self.ordinal(pod) == ordinal && !pod.is_deleting)
     }
 
@@ -58,28 +68,65 @@ impl Pass<'_> {
             let waits = self.now.duration_since(since) <= PREVIOUS_CHANGE_WAIT;
             return waits.then(|| "the rescale waits until the last change has a checkpoint and is cleaned up".to_owned());
         }
-        let is_missing = |ordinal: &u32| !self.spare_pod(*ordinal).is_some_and(|pod| pod.is_ready);
-        let missing = (self.count()..self.job.spec.replicas).filter(is_missing);
-        let missing = Vec::from_iter(missing.map(|ordinal| names::pod(&self.job.name, ordinal)));
-        (!missing.is_empty()).then(|| format!("the rescale waits for {} to start", missing.join(", ")))
+        let missing = Vec::from_iter(self.missing_spares().map(|ordinal| names::pod(&self.job.name, ordinal)));
+        if !missing.is_empty() {
+            return Some(format!("the rescale waits for {} to start", missing.join(", ")));
+        }
+        self.prefetch_waits_for(&self.rescale_request())
+    }
+
+    fn missing_spares(&self) -> impl Iterator<Item = u32> {
+        (self.count()..self.job.spec.replicas).filter(|ordinal| !self.pod_of(*ordinal).is_some_and(|pod| pod.is_ready))
+    }
+
+    fn rescale_request(&self) -> PrefetchRequest {
+        PrefetchRequest::new(self.status.epoch, self.job.spec.replicas, Vec::new())
+    }
+
+    /// The reply of any pod, of whichever epoch.
+    pub(super) fn reply_of_pod(&self, ordinal: u32) -> Option<&StatusReply> {
+        self.observed.replies.get(&ordinal).or(self.observed.change.other_pods.get(&ordinal))?.as_ref().ok()
+    }
+
+    /// Names the pods that have yet to fetch their vnodes for `request`.
+    pub(super) fn prefetch_waits_for(&self, request: &PrefetchRequest) -> Option<String> {
+        let status = |ordinal: u32| self.reply_of_pod(ordinal)?.prefetch.as_ref().filter(|status| status.request == *request);
+        let is_busy =
+            |ordinal: &u32| !is_among(&request.absent, *ordinal) && !status(*ordinal).is_some_and(|status| status.is_done);
+        let busy = Vec::from_iter((0..request.workers).filter(is_busy).map(|ordinal| names::pod(&self.job.name, ordinal)));
+        let mib = (0..request.workers).filter_map(status).fold(0, |sum: u64, status| sum.saturating_add(status.bytes >> 20));
+        let progress = (mib >= PROGRESS_STEP_MIB).then(|| format!(" ({} MiB so far)", mib - mib % PROGRESS_STEP_MIB));
+        let text = || format!("the rescale waits for {} to fetch new vnodes{}", busy.join(", "), progress.unwrap_or_default());
+        (!busy.is_empty()).then(text)
+    }
+
+    /// Repeats `request` to all pods that will own vnodes, as they give it up otherwise.
+    pub(super) fn prefetch(&mut self, request: PrefetchRequest) {
+        let owners = (0..request.workers).filter(|ordinal| !is_among(&request.absent, *ordinal));
+        let pods = owners.filter_map(|ordinal| self.pod_of(ordinal).cloned()).collect();
+        self.state_actions.push(StateAction::Prefetch { pods, request });
+        self.requeue(REQUEUE_MS);
     }
 
     /// What keeps a pod from starting that a rescale waits for.
     pub(super) fn spare_pod_problem(&self) -> Option<Reason> {
         self.rescale_waits_for()?;
-        let problem = (self.count()..self.job.spec.replicas).find_map(|ordinal| self.spare_pod(ordinal)?.problem.as_ref())?;
+        let problem = (self.count()..self.job.spec.replicas).find_map(|ordinal| self.pod_of(ordinal)?.problem.as_ref())?;
         Some(Reason::new(problem.reason, format!("{}; the current workers keep running", problem.message)))
     }
 
-    /// Starts the pods that a rescale adds. Returns whether it has to wait.
+    /// Starts the pods that a rescale adds, and has all fetch their new vnodes. Returns whether it has to wait.
     pub(super) fn prepare_rescale(&mut self) -> bool {
         if self.rescale_waits_for().is_none() {
             return false;
         }
-        let (replicas, epoch) = (self.job.spec.replicas, self.status.epoch);
+        let (replicas, epoch) = (self.job.spec.replicas.max(self.count()), self.status.epoch);
         let set = self.observed.set.as_ref().filter(|set| set.epoch == epoch && !set.is_deleting && !set.is_changed);
         if let Some(set) = set.filter(|set| set.replicas != replicas && !self.awaits_change()) {
             self.state_actions.push(StateAction::ScaleSet { seen: set.resource_version.clone(), replicas });
+        }
+        if !self.awaits_change() && self.missing_spares().next().is_none() {
+            self.prefetch(self.rescale_request());
         }
         self.requeue(MISSING_MS);
         true
@@ -103,7 +150,7 @@ impl Pass<'_> {
         let has_stopped = |reply: &StatusReply| {
             reply.epoch == operation.from_epoch && reply.state == WorkerState::Stopped && reply.operation_id.is_some()
         };
-        (0..self.count()).all(|ordinal| matches!(self.observed.replies.get(&ordinal), Some(Ok(reply)) if has_stopped(reply)))
+        (0..self.count()).all(|ordinal| self.is_absent(ordinal) || self.reply_of_pod(ordinal).is_some_and(has_stopped))
     }
 
     /// Keeps the restarts that the pods had before from counting as failures of the new epoch.
@@ -111,7 +158,7 @@ impl Pass<'_> {
         let count = self.count() as usize;
         let joining = (self.status.workers.members.len()..count).map(|ordinal| {
             let mut member = MemberStatus::default();
-            if let Some(pod) = self.spare_pod(ordinal as u32) {
+            if let Some(pod) = self.pod_of(ordinal as u32) {
                 (member.pod_uid, member.pod_restarts) = (Some(pod.uid.clone()), pod.restarts);
             }
             member
@@ -133,10 +180,9 @@ impl Pass<'_> {
         let mut pods = Vec::new();
         for pod in observed.pods.iter().filter(|pod| !pod.is_deleting && !pod.uid.is_empty()) {
             let ordinal = self.ordinal(pod);
-            let reply = observed.replies.get(&ordinal).or(observed.change.donors.get(&ordinal));
-            let has_followed = reply.and_then(|reply| reply.as_ref().ok()).map(|reply| reply.epoch == operation.to_epoch);
+            let has_followed = self.reply_of_pod(ordinal).map(|reply| reply.epoch == operation.to_epoch);
             match (pod.epoch == operation.to_epoch, has_followed) {
-                _ if ordinal >= pod_count(&self.status) => {}
+                _ if ordinal >= pod_count(&self.status) || self.is_absent(ordinal) => {}
                 (true, Some(true)) => {}
                 (true, Some(false)) if is_late => self.replaced_pods.push(pod.clone()),
                 (true, None) if !pod.is_running => {}

@@ -8,8 +8,10 @@
 //! ```
 //! An operation is written to the status before anything is done for it, and every step is repeated until its effect is seen. So
 //! an operator may die at any point: the next one reads the operation and continues it. A new deploy epoch begins only when no
-//! pod of another epoch is left, or all have stopped and go on [`in_place`]. What a change does to the job's state is in [`consent`], [`order`] and [`resumed`].
+//! pod of another epoch is left, or all have stopped and go on [`in_place`]; it doesn't wait for [`absent`] workers.
+//! What a change does to the job's state is in [`consent`], [`order`] and [`resumed`].
 
+mod absent;
 mod action;
 mod conditions;
 mod connectors;
@@ -44,6 +46,7 @@ use tiderace_crds::v1alpha1::{
     DesiredState, Lag, Operation, OperationKind, OrderStage, Outcome, OutcomeKind, Restarts, Rows, Step, StreamingJobStatus,
 };
 
+pub(crate) use absent::{is_among, ordered_absent};
 pub use action::{Action, Decision, Event, StateAction};
 pub(crate) use conditions::{Wanted as WantedCondition, transition};
 pub use conditions::{find, is_true};
@@ -174,6 +177,7 @@ impl Pass<'_> {
             self.consider(&verdict);
         }
         self.replace_lost_worker();
+        self.replace_absent_pods();
         self.tend_change();
         self.resize_volumes();
         self.update_marker();
@@ -372,7 +376,7 @@ impl Pass<'_> {
         if self.ended(deployed) {
             return self.advance(verdict);
         }
-        if self.regroup(verdict) {
+        if self.regroup(verdict) || self.reconsider_absent() {
             return;
         }
         self.note_proof();
@@ -417,6 +421,9 @@ impl Pass<'_> {
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
+        if self.rebalance(deployed, verdict) {
+            return;
+        }
         self.release_spare_pods();
         self.replace_failed_pods();
         if !self.is_growing() && self.has_small_template() {
@@ -441,6 +448,7 @@ impl Pass<'_> {
             || self.awaits_checkpoint()
             || self.awaits_change()
             || !self.hosts.is_empty()
+            || !ordered_absent(&self.status).is_empty()
             || self.awaits_copies()
             || (self.has_several() && !self.is_serving())
             || !self.observed.warnings.is_empty();
@@ -578,6 +586,9 @@ impl Pass<'_> {
                 self.take_step(&operation, verdict);
                 self.actions.push(Action::StoreRevision);
                 return self.requeue(0);
+            }
+            if self.reconsider_absent() {
+                return;
             }
         }
         self.take_step(&operation, verdict);

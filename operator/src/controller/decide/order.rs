@@ -5,7 +5,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
-use tiderace_crds::admin::v1::{CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StateOutcome, StatePolicy};
+use tiderace_crds::admin::v1::{AbsentWorker, CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StateOutcome, StatePolicy};
 use tiderace_crds::v1alpha1::{
     HISTORY_MAX, HistoryEntry, Order, OrderStage, OutcomeKind, RestoreFrom, StreamingJobSpec, StreamingJobStatus, UpgradeMode,
 };
@@ -33,8 +33,8 @@ pub struct ChangeFacts {
     pub(crate) may_hold_output: bool,
     /// Whether the manifest differs from the deployed revision only in its size.
     pub(crate) is_rescale: bool,
-    /// During a rescale in place, the replies of the pods that only hand over their state.
-    pub(crate) donors: Replies,
+    /// Around a rescale in place, the replies of the pods that are not workers: spares, and those that only hand over their state.
+    pub(crate) other_pods: Replies,
 }
 
 /// The mode that applies. The operator's default leaves out jobs that cannot keep state.
@@ -139,6 +139,7 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
         start.restore.clone_from(&order.restore);
         start.take_over_from.clone_from(&order.take_over_from);
         start.expects_state = order.expects_state;
+        start.absent.clone_from(&order.absent);
     } else {
         start.expects_state = has_checkpoint(status);
     }
@@ -168,7 +169,10 @@ impl Pass<'_> {
     pub(super) fn needs_new_order(&self, verdict: &Verdict) -> bool {
         let Some(revision) = verdict.revision() else { return false };
         let restore = unapplied_restore(self.job, &self.status);
-        let is_strict = open_order(&self.status).is_some_and(|order| order.policy == StatePolicy::Keep);
+        let is_strict = open_order(&self.status).is_some_and(|order| {
+            // No mode lets the operator drop state of its own accord.
+            order.policy == StatePolicy::Keep && (!order.is_rebalance || allows_dropping(&self.job.spec, revision))
+        });
         restore.as_ref() != ordered_restore(&self.status)
             || (is_strict && !self.is_serving() && self.policy(revision, restore.is_some()) != StatePolicy::Keep)
             || (!self.is_serving() && self.unblocks_start())
@@ -205,7 +209,7 @@ impl Pass<'_> {
             }
         }
         let policy = self.policy(revision, restore.is_some());
-        self.attach_order(self.job.spec.replicas, policy, restore);
+        self.attach_order(self.job.spec.replicas, policy, restore, self.absent_from(revision, self.job.spec.replicas));
     }
 
     /// The order that a new one would replace.
@@ -213,13 +217,19 @@ impl Pass<'_> {
         open_order(&self.status).cloned()
     }
 
-    pub(super) fn attach_order(&mut self, workers: u32, policy: StatePolicy, restore: Option<RestoreOrder>) {
+    pub(super) fn attach_order(
+        &mut self,
+        workers: u32,
+        policy: StatePolicy,
+        restore: Option<RestoreOrder>,
+        absent: Vec<AbsentWorker>,
+    ) {
         let Some(operation) = &mut self.status.operation else { return };
         let mut order = Order::default();
         // Volumes may outlive the job, and epochs begin again with the next job of its name.
         let hash = names::hash_text(&format!("{} {}", self.job.uid, operation.id));
         order.id = format!("{}-{}", operation.to_epoch, &hash[..8]);
-        (order.workers, order.policy, order.restore) = (workers, policy, restore);
+        (order.workers, order.policy, order.restore, order.absent) = (workers, policy, restore, absent);
         order.owner = Some(format!("{}/{}", self.job.namespace, self.job.name));
         order.take_over_from = take_over_from(&self.job.spec);
         let applied = requested_restore(self.job).filter(|restore| self.status.state.restored.contains(&restore.id));
@@ -248,6 +258,7 @@ impl Pass<'_> {
             }
             return self.report_volatile_loss();
         };
+        let in_place = self.status.operation.as_ref().is_some_and(|operation| operation.in_place);
         self.adopt_state();
         self.report_foreseen_loss(&order, revision, image);
         let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision);
@@ -256,13 +267,20 @@ impl Pass<'_> {
         let (state, obeys) = (&self.status.state, !self.ignores_orders(image));
         let has_state = state.checkpoint_format.is_some();
         order.previous_revision.clone_from(&state.revision);
-        order.previous_workers = state.volumes.filter(|_| obeys && !state.shared).unwrap_or(0);
+        // With a bucket, no pod is started only to hand over its state.
+        order.previous_workers = state.volumes.filter(|_| obeys && (!state.shared || in_place)).unwrap_or(0);
         order.expects_state = has_state && order.restore.is_none() && !starts_empty;
         // A change that is taken back before its first checkpoint has no state of its own to save.
         let is_taken_back = self.returns_to(revision) && order.restore.is_none();
         // A snapshot for each of the autoscaler's steps would expire those from before real upgrades.
         let is_autoscaled = self.is_autoscaled_to(revision) && order.restore.is_none();
-        if state.revision.is_some() && obeys && !is_taken_back && !is_autoscaled && self.mode() == Some(UpgradeMode::Savepoint) {
+        if state.revision.is_some()
+            && obeys
+            && !is_taken_back
+            && !is_autoscaled
+            && !order.is_rebalance
+            && self.mode() == Some(UpgradeMode::Savepoint)
+        {
             order.snapshot = Some(names::snapshot(&self.job.name, "upgrade", &order.id));
         }
         if order.restore.is_some() {
@@ -277,7 +295,9 @@ impl Pass<'_> {
             // The consent names the revision of the old size, and would no longer hide the condition.
             self.status.state.dropped = None;
         }
-        self.add_to_history(entry);
+        if !order.is_rebalance {
+            self.add_to_history(entry);
+        }
         self.status.workers.count = Some(order.workers);
         self.status.state.order = Some(order);
         self.status.advice = None;

@@ -152,7 +152,9 @@ impl Pass<'_> {
         let (Some(revision), Some(image)) = (operation.target_revision.clone(), operation.image.clone()) else {
             return self.done();
         };
-        let has_stopped = |pod: &PodFacts| operation.in_place && pod.epoch == operation.from_epoch;
+        // An absent worker can't run its epoch without a majority.
+        let has_stopped =
+            |pod: &PodFacts| (operation.in_place && pod.epoch == operation.from_epoch) || self.is_absent(self.ordinal(pod));
         if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch && !has_stopped(pod)) {
             // Two epochs must never run at once: remove the remains of the other one first.
             self.step(Step::Stopping);

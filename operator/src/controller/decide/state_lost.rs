@@ -170,7 +170,7 @@ impl Pass<'_> {
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
         let lost = std::mem::take(&mut self.status.state);
         if lost.order.is_some() {
-            self.attach_order(self.count(), StatePolicy::AllowDropped, None);
+            self.attach_order(self.count(), StatePolicy::AllowDropped, None, Vec::new());
         }
         (self.status.state.order, self.status.state.restored) = (lost.order, lost.restored);
         self.forget_failures();

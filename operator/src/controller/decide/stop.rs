@@ -83,12 +83,12 @@ impl Pass<'_> {
         false
     }
 
-    /// The step Stopping: waits until no pod is left.
+    /// The step Stopping: waits until no pod is left, but those of absent workers.
     pub(super) fn stop(&mut self, operation: &Operation, verdict: &Verdict) {
         self.status.operation.iter_mut().for_each(|operation| operation.in_place = false);
         self.scale_down();
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
-        if !is_down || !self.observed.pods.is_empty() {
+        if !is_down || !self.observed.pods.iter().all(|pod| pod.is_deleting && self.is_absent(self.ordinal(pod))) {
             return self.requeue_with_backoff(REQUEUE_MS);
         }
         if operation.kind == OperationKind::Suspend {

@@ -68,18 +68,15 @@ impl Pass<'_> {
         self.hosts.contains_key(&self.ordinal(pod))
     }
 
-    /// The pod of a hosted worker that a new epoch would wait for, as it cannot be stopped or finds no place to run. One that only
-    /// fails is not among them: a change may be the cure.
-    pub(super) fn stuck_pod(&self) -> Option<String> {
-        let is_stuck = |ordinal: &u32| {
-            let Some(pod) = self.observed.pods.iter().find(|pod| self.ordinal(pod) == *ordinal) else { return true };
-            let has_no_place = match &pod.problem {
-                Some(problem) => matches!(problem.reason, "PodUnschedulable" | "VolumeNotBound" | "VolumeNotMounted"),
-                None => !pod.is_running && pod.restarts == 0 && pod.last_end.is_none(),
-            };
-            pod.is_deleting || has_no_place || (pod.is_running && self.reply(*ordinal).is_none())
+    /// Whether a new epoch would wait for a worker's pod, as it cannot be stopped or finds no place to run. One that only fails is not
+    /// stuck: a change may be the cure.
+    pub(super) fn is_stuck(&self, ordinal: u32) -> bool {
+        let Some(pod) = self.observed.pods.iter().find(|pod| self.ordinal(pod) == ordinal) else { return true };
+        let has_no_place = match &pod.problem {
+            Some(problem) => matches!(problem.reason, "PodUnschedulable" | "VolumeNotBound" | "VolumeNotMounted"),
+            None => !pod.is_running && pod.restarts == 0 && pod.last_end.is_none(),
         };
-        self.hosts.keys().copied().find(is_stuck).map(|ordinal| names::pod(&self.job.name, ordinal))
+        pod.is_deleting || has_no_place || (pod.is_running && self.reply_of_pod(ordinal).is_none())
     }
 
     fn are_pods_ready(&self) -> bool {
@@ -201,7 +198,7 @@ impl Pass<'_> {
     pub(super) fn have_all_drained(&mut self, operation: &Operation, waited: SignedDuration) -> bool {
         let (mut is_over, mut needs_order) = (true, false);
         let running = self.observed.pods.iter().filter(|p| p.epoch == operation.from_epoch && p.is_running && !p.is_deleting);
-        for pod in running.filter(|pod| self.ordinal(pod) < self.count()) {
+        for pod in running.filter(|pod| self.ordinal(pod) < self.count() && !self.is_absent(self.ordinal(pod))) {
             match self.observed.replies.get(&self.ordinal(pod)) {
                 Some(Ok(reply)) if reply.epoch == operation.from_epoch => match reply.state {
                     WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => {}

@@ -4,7 +4,7 @@ use futures::future::{join_all, try_join_all};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
-use tiderace_crds::admin::v1::RescaleRequest;
+use tiderace_crds::admin::v1::{PrefetchRequest, RescaleRequest};
 use tiderace_crds::v1alpha1::StreamingJobStatus;
 
 use super::{ExecuteError, at, gone};
@@ -14,6 +14,15 @@ use crate::controller::observe::Observation;
 use crate::controller::render::names::{EPOCH_LABEL, FIELD_MANAGER, RESCALE_ANNOTATION, REVISION_ANNOTATION};
 
 impl Context {
+    /// The next pass asks again, so a failure only delays the rescale.
+    pub(crate) async fn prefetch(&self, job: &Job, observation: &Observation, pods: &[PodFacts], request: &PrefetchRequest) {
+        let targets = Vec::from_iter(pods.iter().filter_map(|pod| self.target_of(job, pod, observation.secrets.0.as_ref())));
+        let calls = Vec::from_iter(targets.iter().map(|target| self.worker_api().prefetch(target, request)));
+        for error in join_all(calls).await.into_iter().filter_map(Result::err) {
+            tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker does not prefetch its vnodes");
+        }
+    }
+
     /// Records the request in each pod before its worker gets it, so that a restarted container is never in an earlier epoch.
     pub(crate) async fn rescale_pods(
         &self,

@@ -5,6 +5,8 @@ mod in_place;
 mod second_owner;
 mod slots;
 
+use std::net::IpAddr;
+
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
@@ -16,7 +18,7 @@ use tracing::Instrument as _;
 
 use crate::cluster::permits::Permits;
 use crate::controller::context::Context;
-use crate::controller::decide::{Action, Decision, Event, Job, PodFacts, Reason, StateAction};
+use crate::controller::decide::{Action, Decision, Event, Job, PodFacts, Reason, StateAction, is_among, ordered_absent};
 use crate::controller::observe::Observation;
 use crate::controller::render::Scale;
 use crate::controller::render::names;
@@ -187,7 +189,12 @@ impl Context {
             Action::StopWorker { operation_id, epoch, mode } => {
                 let order = StopRequest::new(operation_id, *epoch, *mode);
                 // A worker that doesn't accept the order is stopped by SIGTERM when its time is up; the step is bounded.
-                let calls: Vec<_> = observation.targets.iter().map(|worker| self.worker_api().stop(worker, &order)).collect();
+                // Waiting for the answer of an absent one would add to the pause.
+                let is_absent = |name: &str| names::ordinal(&job.name, name).is_some_and(|n| is_among(ordered_absent(status), n));
+                let absent = observation.observed.pods.iter().filter(|pod| is_absent(&pod.name));
+                let absent = Vec::from_iter(absent.filter_map(|pod| pod.address.as_ref()?.parse::<IpAddr>().ok()));
+                let workers = observation.targets.iter().filter(|worker| !absent.contains(&worker.address));
+                let calls: Vec<_> = workers.map(|worker| self.worker_api().stop(worker, &order)).collect();
                 for error in Permits::leave(join_all(calls)).await.into_iter().filter_map(Result::err) {
                     tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker did not accept the stop request");
                 }

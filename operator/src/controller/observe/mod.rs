@@ -18,6 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
+use tiderace_crds::admin::WORKERS_MAX;
 use tiderace_crds::v1alpha1::{DesiredState, OutcomeKind, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign, foreign_metadata, is_orphan};
@@ -217,9 +218,10 @@ impl Context {
         );
         foreign = both(both(foreign, foreign_secret), serving.foreign.take());
         let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
-        let mut queried =
-            self.query_workers(job, status, &facts, if is_in_place { all } else { count }, secrets.0.as_ref()).await;
-        let donors = queried.replies.split_off(&count);
+        // Spare pods tell how far they are with their vnodes.
+        let asked = if is_in_place { all } else { count.max(job.spec.replicas.min(WORKERS_MAX)) };
+        let mut queried = self.query_workers(job, status, &facts, asked, secrets.0.as_ref()).await;
+        let other_pods = queried.replies.split_off(&count);
         queried.targets.retain(|ordinal, _| *ordinal < count);
         for (pod, facts) in own.iter().zip(&mut facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
             // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
@@ -304,7 +306,7 @@ impl Context {
         };
         self.find_lost_nodes(job, status, &mut observed).await;
         let change = self.observe_change(job, status, &observed, template_order).await?;
-        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), donors, ..change };
+        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), other_pods, ..change };
         Ok(Observation {
             observed,
             has_orphans,

@@ -1,80 +1,59 @@
-//! Copies some records of a checkpoint to another folder, in chunks that may cross a network. Neither side loads them.
+//! Copies some records of a checkpoint to another folder, in chunks that may cross a network. The sender loads none of them.
+//!
+//! The copy has a block for each block of the checkpoint that it needs, in a data file of the same version. So it follows a later
+//! checkpoint by adding only the new blocks.
 //!
 //! ```text
-//! chunk   0  4  crc32c of the rest     4  4  vnodes     8  8  records of the whole checkpoint
-//!         16 8  the next chunk's first block, all ones after the last
-//!         24 …  for each block: layer 4 · vnode 4, all ones for ordered tables · payload bytes 4 · payload
+//! request   a manifest with the blocks that are wanted
+//! chunk     0  4  crc32c of the rest     4  …  for each of them: payload bytes 4 · payload
 //! ```
-//! The copy is a checkpoint with two data files: one with the first layer of each vnode, and one with all later layers.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use crc32c::crc32c;
+use hashbrown::HashMap;
 
 use super::format::{
-    BlockLocation, DataFile, ManifestBody, data_name, filter_payload, length, manifest_name, push_block, take, take_u32, take_u64,
+    BlockLocation, DataFile, ManifestBody, data_name, filter_payload, length, manifest_name, push_block, take, take_u32,
 };
 use super::image::Part;
 use super::writer::write_manifest;
-use super::{Checkpoint, CheckpointError, Checkpoints, damaged, read_checkpoint};
-use crate::device::{Device, DeviceOp, FileDevice, ReadOnlyDevice};
+use super::{Checkpoint, CheckpointError, Checkpoints, LoadedShard, damaged, read_checkpoint};
+use crate::device::{Device, DeviceError, DeviceOp, FileDevice, ReadOnlyDevice};
 use crate::shard::TableId;
 
-/// A chunk ends with the block that takes what was read for it beyond this size.
+/// A chunk ends with the block that takes what is read for it beyond this size.
 const CHUNK_READ_BYTES: u64 = 8 << 20;
-const NO_NEXT: u64 = u64::MAX;
-const NO_VNODE: u32 = u32::MAX;
-/// The version of a copy, and of its second data file.
-const VERSION: u64 = 1;
+const CHUNK_BLOCKS_MAX: usize = 4096;
+/// The version of a copy. No data file has a later one.
+const VERSION: u64 = u64::MAX;
 
-/// The chunk of `checkpoint` in `folder` that begins at `first_block`. It has the records that `keep` accepts, given their table,
-/// their hash unless that is ordered, and their key. Blocks of vnodes that `has_vnode` rejects aren't read.
+/// The manifest of a checkpoint in `folder`, for [`ImportWriter::follow`]. Without a `version` it is that of the newest.
+pub fn export_manifest(folder: &Path, version: Option<u64>) -> Result<Vec<u8>, CheckpointError> {
+    let mut checkpoints = Checkpoints::list(ReadOnlyDevice::open(folder)?, 2)?;
+    let version = version.or(checkpoints.versions().last().copied()).unwrap_or(0);
+    Ok(ManifestBody { note: Vec::new(), ..checkpoints.load(version)?.body }.encode())
+}
+
+/// Answers an [`ImportWriter::request`] with the records that `keep` accepts, given their table, their hash unless that is ordered,
+/// and their key.
 pub fn export_chunk(
     folder: &Path,
-    checkpoint: &Checkpoint,
-    first_block: u64,
-    has_vnode: &dyn Fn(u32) -> bool,
+    request: &[u8],
     keep: &mut dyn FnMut(TableId, Option<u64>, &[u8]) -> bool,
 ) -> Result<Vec<u8>, CheckpointError> {
-    let body = &checkpoint.body;
-    let mut first_files = vec![None; body.vnode_count as usize];
-    let is_wanted = Vec::from_iter((0..body.vnode_count).map(has_vnode));
-    let (mut chosen, mut read_bytes, mut next) = (Vec::new(), 0, NO_NEXT);
-    for (at, block) in (0..).zip(&body.blocks) {
-        if let Part::Vnode(vnode) = block.part {
-            first_files[vnode as usize].get_or_insert(block.file);
-        }
-        if at < first_block || matches!(block.part, Part::Vnode(vnode) if !is_wanted[vnode as usize]) {
-            continue;
-        }
-        if read_bytes >= CHUNK_READ_BYTES {
-            next = at;
-            break;
-        }
-        read_bytes += u64::from(block.bytes);
-        chosen.push(*block);
+    let blocks = decode(request)?.blocks;
+    if chunk_of(&blocks).len() < blocks.len() {
+        return Err(malformed("a request for too many blocks"));
     }
-
-    let mut chunk = Vec::with_capacity(read_bytes as usize + 24);
-    chunk.extend_from_slice(&[0; 4]);
-    chunk.extend_from_slice(&body.vnode_count.to_le_bytes());
-    chunk.extend_from_slice(&body.records.to_le_bytes());
-    chunk.extend_from_slice(&next.to_le_bytes());
-    Checkpoints::list(ReadOnlyDevice::open(folder)?, 2)?.read_blocks(&chosen, |block, payload| {
-        let (vnode, is_later) = match block.part {
-            Part::Vnode(vnode) => (vnode, first_files[vnode as usize] != Some(block.file)),
-            Part::Ordered => (NO_VNODE, false),
-        };
-        let header = chunk.len();
-        chunk.extend([u32::from(is_later), vnode, 0].into_iter().flat_map(u32::to_le_bytes));
-        let start = chunk.len();
+    let mut chunk = vec![0; 4];
+    Checkpoints::list(ReadOnlyDevice::open(folder)?, 2)?.read_blocks(&blocks, |block, payload| {
+        let start = chunk.len() + 4;
+        chunk.resize(start, 0);
         filter_payload(payload, &mut chunk, keep).ok_or_else(|| damaged(block, "has invalid records"))?;
-        let payload_bytes = chunk.len() - start;
-        chunk[start - 4..start].copy_from_slice(&length(payload_bytes));
-        // Without its first layer, a vnode's changes would pass for one, in which clearing a table has no effect.
-        if payload_bytes == 0 && (is_later || vnode == NO_VNODE) {
-            chunk.truncate(header);
-        }
+        let payload_bytes = length(chunk.len() - start);
+        chunk[start - 4..start].copy_from_slice(&payload_bytes);
         Ok(())
     })?;
     let crc = crc32c(&chunk[4..]);
@@ -82,80 +61,150 @@ pub fn export_chunk(
     Ok(chunk)
 }
 
-/// A copy that is being written from [exported chunks](export_chunk).
-#[derive(Debug)]
-pub struct ImportWriter {
-    device: FileDevice,
-    file_bytes: [u64; 2],
-    blocks: Vec<BlockLocation>,
+/// As many of `blocks` as one chunk has.
+fn chunk_of(blocks: &[BlockLocation]) -> &[BlockLocation] {
+    let mut bytes = 0;
+    let has_room = |block: &&BlockLocation| {
+        let before = bytes;
+        bytes += u64::from(block.bytes);
+        before < CHUNK_READ_BYTES
+    };
+    &blocks[..blocks.iter().take(CHUNK_BLOCKS_MAX).take_while(has_room).count()]
 }
 
-/// What a chunk says of the checkpoint that it is from.
-struct Header {
-    vnode_count: u32,
-    records: u64,
-    next: u64,
+fn decode(manifest: &[u8]) -> Result<ManifestBody, CheckpointError> {
+    ManifestBody::decode(manifest).map_err(|_| malformed("a malformed list of blocks"))
+}
+
+fn malformed(what: &str) -> CheckpointError {
+    CheckpointError::Damaged { file: manifest_name(VERSION), because: format!("received {what}") }
+}
+
+/// A copy that is being written from [exported chunks](export_chunk). All must have been filtered in the same way.
+#[derive(Debug)]
+pub struct ImportWriter {
+    folder: PathBuf,
+    /// The checkpoint that it follows, without the blocks that aren't wanted.
+    source: ManifestBody,
+    /// Those of its blocks that are still to be fetched.
+    missing: Vec<BlockLocation>,
+    /// Where the copy of each other block is.
+    copies: HashMap<BlockLocation, BlockLocation>,
+    /// By version: the length of a data file, and how much of it is durable.
+    files: BTreeMap<u64, (u64, u64)>,
 }
 
 impl ImportWriter {
-    /// Begins a copy in a new folder.
-    pub fn create(folder: &Path) -> Result<Self, CheckpointError> {
-        Ok(Self { device: FileDevice::open(folder)?, file_bytes: [0; 2], blocks: Vec::new() })
+    /// Begins a copy in a folder that doesn't exist yet.
+    #[must_use]
+    pub fn new(folder: &Path) -> Self {
+        let source =
+            ManifestBody { version: 0, vnode_count: 1, records: 0, note: Vec::new(), files: Vec::new(), blocks: Vec::new() };
+        Self { folder: folder.to_owned(), source, missing: Vec::new(), copies: HashMap::new(), files: BTreeMap::new() }
     }
 
-    /// Whether `folder` has a whole copy.
+    /// Whether `folder` has a copy that was [committed](Self::commit).
     #[must_use]
     pub fn is_complete(folder: &Path) -> bool {
         folder.join(manifest_name(VERSION).as_str()).exists()
     }
 
-    /// Adds the next chunk, and returns the first block of the one after it. After the last, the copy is complete and durable.
-    pub fn push(&mut self, chunk: &[u8]) -> Result<Option<u64>, CheckpointError> {
-        let mut pieces = [Vec::new(), Vec::new()];
-        let Some(Header { vnode_count, records, next }) = self.split(chunk, &mut pieces) else {
-            return Err(CheckpointError::Damaged { file: data_name(0), because: "received a malformed chunk".to_owned() });
-        };
-        for ((version, data), bytes) in (0..).zip(pieces).zip(&mut self.file_bytes).filter(|((_, data), _)| !data.is_empty()) {
-            if *bytes == 0 {
-                self.device.execute(DeviceOp::Create { file: data_name(version) })?;
-            }
-            let offset = std::mem::replace(bytes, *bytes + data.len() as u64);
-            self.device.execute(DeviceOp::Write { file: data_name(version), offset, data })?;
-        }
-        if next != NO_NEXT {
-            return Ok(Some(next));
-        }
-        let files = (0..).zip(self.file_bytes).map(|(version, bytes)| DataFile { version, bytes });
-        let files = Vec::from_iter(files.filter(|file| file.bytes > 0));
-        for file in &files {
-            self.device.execute(DeviceOp::Sync { file: data_name(file.version) })?;
-        }
-        self.device.execute(DeviceOp::SyncDir)?;
-        let blocks = std::mem::take(&mut self.blocks);
-        write_manifest(
-            &mut self.device,
-            &ManifestBody { version: VERSION, vnode_count, records, note: Vec::new(), files, blocks },
-        )?;
-        Ok(None)
+    /// Renames its folder.
+    pub fn move_to(&mut self, folder: &Path) -> Result<(), CheckpointError> {
+        let failed = |error: std::io::Error| DeviceError::Io { what: "move an import".to_owned(), message: error.to_string() };
+        std::fs::rename(&self.folder, folder).map_err(failed)?;
+        folder.clone_into(&mut self.folder);
+        Ok(())
     }
 
-    /// Appends the blocks of a chunk to what goes to each data file.
-    fn split(&mut self, mut chunk: &[u8], pieces: &mut [Vec<u8>; 2]) -> Option<Header> {
+    /// Turns to the checkpoint of an [exported manifest](export_manifest), and removes the files that only earlier ones needed.
+    /// `has_vnode` is given a vnode and their number.
+    pub fn follow(&mut self, manifest: &[u8], has_vnode: &dyn Fn(u32, u32) -> bool) -> Result<(), CheckpointError> {
+        let mut source = decode(manifest)?;
+        let count = source.vnode_count;
+        source.blocks.retain(|block| !matches!(block.part, Part::Vnode(vnode) if !has_vnode(vnode, count)));
+        let copies = HashMap::from_iter(source.blocks.iter().filter_map(|block| Some((*block, *self.copies.get(block)?))));
+        self.missing = source.blocks.iter().filter(|block| !copies.contains_key(*block)).copied().collect();
+        (self.source, self.copies) = (source, copies);
+        let mut device = FileDevice::open(&self.folder)?;
+        let is_unused = |version: &u64, _: &mut _| self.source.files.iter().all(|file| file.version != *version);
+        for (version, _) in Vec::from_iter(self.files.extract_if(.., is_unused)) {
+            device.execute(DeviceOp::Remove { file: data_name(version) })?;
+        }
+        Ok(())
+    }
+
+    /// What to ask [`export_chunk`] for next; `None` if nothing is missing.
+    #[must_use]
+    pub fn request(&self) -> Option<Vec<u8>> {
+        let (blocks, files) = (chunk_of(&self.missing).to_vec(), self.source.files.clone());
+        (!blocks.is_empty()).then(|| ManifestBody { blocks, files, note: Vec::new(), ..self.source }.encode())
+    }
+
+    /// Adds the answer to the last [request](Self::request).
+    pub fn push(&mut self, chunk: &[u8]) -> Result<(), CheckpointError> {
+        let mut pieces = BTreeMap::new();
+        let copies = self.split(chunk, &mut pieces).ok_or_else(|| malformed("a malformed chunk"))?;
+        let mut device = FileDevice::open(&self.folder)?;
+        for (version, data) in pieces {
+            if !self.files.contains_key(&version) {
+                device.execute(DeviceOp::Create { file: data_name(version) })?;
+            }
+            let (bytes, _) = self.files.entry(version).or_default();
+            let end = *bytes + data.len() as u64;
+            device.execute(DeviceOp::Write { file: data_name(version), offset: *bytes, data })?;
+            *bytes = end;
+        }
+        self.copies.extend(self.missing.drain(..copies.len()).zip(copies));
+        Ok(())
+    }
+
+    /// Appends the blocks of a chunk to what goes to each data file, and returns their places.
+    fn split(&self, mut chunk: &[u8], pieces: &mut BTreeMap<u64, Vec<u8>>) -> Option<Vec<BlockLocation>> {
         let bytes = &mut chunk;
         take_u32(bytes).filter(|crc| *crc == crc32c(bytes))?;
-        let header = Header { vnode_count: take_u32(bytes)?, records: take_u64(bytes)?, next: take_u64(bytes)? };
-        while !bytes.is_empty() {
-            let (layer, vnode, payload_bytes) = (take_u32(bytes)? as usize, take_u32(bytes)?, take_u32(bytes)? as usize);
-            let part =
-                if vnode == NO_VNODE { Part::Ordered } else { (vnode < header.vnode_count).then_some(Part::Vnode(vnode))? };
-            let (piece, payload) = (pieces.get_mut(layer)?, take(bytes, payload_bytes)?);
-            self.blocks.push(push_block(piece, self.file_bytes[layer], layer as u64, part, payload));
+        let copy = |block: &BlockLocation| {
+            let payload_bytes = take_u32(bytes)? as usize;
+            let base = self.files.get(&block.file).map_or(0, |(bytes, _)| *bytes);
+            // An empty block is kept too: without its first layer, a vnode's changes would pass for one.
+            Some(push_block(pieces.entry(block.file).or_default(), base, block.file, block.part, take(bytes, payload_bytes)?))
+        };
+        let copies = chunk_of(&self.missing).iter().map(copy).collect();
+        if bytes.is_empty() { copies } else { None }
+    }
+
+    /// Makes the blocks so far durable.
+    pub fn sync(&mut self) -> Result<(), CheckpointError> {
+        let mut device = FileDevice::open(&self.folder)?;
+        for (version, (bytes, durable)) in self.files.iter_mut().filter(|(_, (bytes, durable))| bytes > durable) {
+            device.execute(DeviceOp::Sync { file: data_name(*version) })?;
+            *durable = *bytes;
         }
-        Some(header)
+        Ok(device.execute(DeviceOp::SyncDir).map(drop)?)
+    }
+
+    /// The copy. Its number of records is that of the checkpoint that it is from.
+    pub fn checkpoint(&self) -> Result<Checkpoint, CheckpointError> {
+        let blocks = self.source.blocks.iter().map(|block| self.copies.get(block).copied()).collect::<Option<_>>();
+        let blocks = blocks.ok_or_else(|| malformed("too few blocks"))?;
+        let files = self.files.iter().map(|(version, (bytes, _))| DataFile { version: *version, bytes: *bytes }).collect();
+        Ok(Checkpoint { body: ManifestBody { version: VERSION, files, blocks, note: Vec::new(), ..self.source } })
+    }
+
+    /// Brings a shard from [`LoadedShard::for_import`] up to date with the copy.
+    pub fn load(&self, loaded: LoadedShard) -> Result<LoadedShard, CheckpointError> {
+        let mut checkpoints = Checkpoints::list(ReadOnlyDevice::open(&self.folder)?, 2)?;
+        loaded.update(&mut checkpoints, &self.checkpoint()?).map(|(loaded, _)| loaded)
+    }
+
+    /// Completes the copy, durably.
+    pub fn commit(mut self) -> Result<(), CheckpointError> {
+        self.sync()?;
+        Ok(write_manifest(&mut FileDevice::open(&self.folder)?, &self.checkpoint()?.body)?)
     }
 }
 
-/// Opens a complete copy for [`Checkpoints::restore_some`]. Its number of records is that of the checkpoint that it is from.
+/// Opens a complete copy for [`Checkpoints::restore_some`].
 pub fn read_import(folder: &Path) -> Result<(Checkpoints<Box<dyn Device + Send>>, Checkpoint), CheckpointError> {
     read_checkpoint(folder, VERSION)
 }
@@ -186,8 +235,9 @@ mod tests {
         Shard::new(ShardOptions { budget_bytes: usize::MAX })
     }
 
-    /// Each round is a checkpoint. A change is a table, a key, and the length of its value: 0 removes it, 1 drops the table.
-    fn write(folder: &Path, rounds: &[Vec<(u64, u16, usize)>]) -> (Checkpoint, Model) {
+    /// Each round is a checkpoint, after which `written` is called. A change is a table, a key, and the length of its value: 0 removes
+    /// it, 1 drops the table.
+    fn write(folder: &Path, rounds: &[Vec<(u64, u16, usize)>], written: &mut dyn FnMut(u64)) -> Model {
         let (mut checkpoints, mut shard) = (Checkpoints::open(FileDevice::open(folder).unwrap(), 2).unwrap(), shard());
         let mut model = Model::new();
         for (version, changes) in (1..).zip(rounds) {
@@ -212,34 +262,55 @@ mod tests {
             while shard.capture_slice(1 << 20, &mut blocks) {}
             blocks.iter().for_each(|block| writer.push(block).unwrap());
             writer.commit(shard.records(), &[]).unwrap();
+            written(version);
         }
-        (checkpoints.newest().unwrap().unwrap(), model)
+        model
     }
 
-    /// Copies the keys that `is_wanted` accepts of the vnodes in a bit set, compares them with the model, and counts the chunks.
-    fn check(rounds: &[Vec<(u64, u16, usize)>], vnodes: u8, is_wanted: impl Fn(u16) -> bool) -> usize {
+    /// Copies the keys that `is_wanted` accepts of the vnodes in a bit set, and compares them with the model. The copy also follows
+    /// the earlier versions in the bit set `followed`. Returns the sizes of the chunks for the last.
+    fn check(rounds: &[Vec<(u64, u16, usize)>], vnodes: u8, followed: u8, is_wanted: impl Fn(u16) -> bool) -> Vec<usize> {
         let scratch = tempfile::tempdir().unwrap();
-        let (from, to) = (scratch.path().join("from"), scratch.path().join("to"));
-        let (checkpoint, mut model) = write(&from, rounds);
+        let [from, early, to] = ["from", "early", "to"].map(|name| scratch.path().join(name));
         let has_vnode = |vnode: u32| vnodes >> vnode & 1 == 1;
-        let mut keep = |_, _, key: &[u8]| is_wanted(u16::from_be_bytes(key.try_into().unwrap()));
-        let (mut writer, mut next, mut chunks) = (ImportWriter::create(&to).unwrap(), Some(0), 0);
-        while let Some(first) = next {
-            assert!(!ImportWriter::is_complete(&to));
-            next = writer.push(&export_chunk(&from, &checkpoint, first, &has_vnode, &mut keep).unwrap()).unwrap();
-            chunks += 1;
-        }
+        let follow = |writer: &mut ImportWriter| {
+            let mut keep = |_, _, key: &[u8]| is_wanted(u16::from_be_bytes(key.try_into().unwrap()));
+            writer.follow(&export_manifest(&from, None).unwrap(), &|vnode, _| has_vnode(vnode)).unwrap();
+            let mut chunks = Vec::new();
+            while let Some(request) = writer.request() {
+                let chunk = export_chunk(&from, &request, &mut keep).unwrap();
+                writer.push(&chunk).unwrap();
+                chunks.push(chunk.len());
+            }
+            chunks
+        };
+        let mut writer = ImportWriter::new(&early);
+        writer.sync().unwrap();
+        let mut loaded = Some(LoadedShard::for_import(ShardOptions { budget_bytes: usize::MAX }));
+        let mut model = write(&from, rounds, &mut |version| {
+            if followed >> (version - 1) & 1 == 1 && version < rounds.len() as u64 {
+                follow(&mut writer);
+                loaded = Some(writer.load(loaded.take().unwrap()).unwrap());
+            }
+        });
+        writer.move_to(&to).unwrap();
+        let chunks = follow(&mut writer);
+        assert!(!ImportWriter::is_complete(&to));
+        writer.commit().unwrap();
         assert!(ImportWriter::is_complete(&to));
 
-        let ((mut copies, copy), mut shard) = (read_import(&to).unwrap(), shard());
-        copies.restore_some(&copy, &mut shard, &|_| true, &mut |_, _| true).unwrap();
+        let ((mut copies, copy), mut read) = (read_import(&to).unwrap(), shard());
+        copies.restore_some(&copy, &mut read, &|_| true, &mut |_, _| true).unwrap();
+        let (loaded, _) = loaded.unwrap().update(&mut copies, &copy).unwrap();
         model.retain(|(table, key), _| is_wanted(*key) && (*table == ORDERED || has_vnode(vnode_of(hash(*key), VNODES))));
-        assert_eq!(shard.records(), model.len() as u64);
-        for ((table, key), value) in model.iter().filter(|((table, _), _)| *table != ORDERED) {
-            assert_eq!(shard.point(*table, 0).get(hash(*key), &key.to_be_bytes()), Some(value.as_slice()));
+        for mut shard in [read, loaded.into_shard(ShardOptions { budget_bytes: usize::MAX })] {
+            assert_eq!(shard.records(), model.len() as u64);
+            for ((table, key), value) in model.iter().filter(|((table, _), _)| *table != ORDERED) {
+                assert_eq!(shard.point(*table, 0).get(hash(*key), &key.to_be_bytes()), Some(value.as_slice()));
+            }
+            let ordered = shard.ordered(ORDERED).range(Bound::Unbounded, Bound::Unbounded).map(|(_, value)| value);
+            assert!(ordered.eq(model.range((ORDERED, 0)..).map(|(_, value)| value.as_slice())));
         }
-        let ordered = shard.ordered(ORDERED).range(Bound::Unbounded, Bound::Unbounded).map(|(_, value)| value);
-        assert!(ordered.eq(model.range((ORDERED, 0)..).map(|(_, value)| value.as_slice())));
         chunks
     }
 
@@ -251,36 +322,40 @@ mod tests {
             first in prop::collection::vec((7..10_u64, 0..300_u16, 2..40_usize), 0..400),
             later in prop::collection::vec(prop::collection::vec((7..10_u64, 0..300_u16, 0..12_usize), 0..12), 0..6),
             vnodes: u8,
+            followed: u8,
             step in 1..40_u16,
         ) {
-            check(&[vec![first], later].concat(), vnodes, |key| key % step == 0);
+            check(&[vec![first], later].concat(), vnodes, followed, |key| key % step == 0);
         }
     }
 
     #[test]
     fn a_table_stays_dropped_although_nothing_of_the_first_layer_is_copied() {
         let first = Vec::from_iter((1..200).map(|key| (7, key, 8)));
-        check(&[first, vec![(8, 0, 8)], vec![(8, 0, 1)]], u8::MAX, |key| key == 0);
+        check(&[first, vec![(8, 0, 8)], vec![(8, 0, 1)]], u8::MAX, 0, |key| key == 0);
     }
 
     #[test]
-    fn a_large_checkpoint_takes_several_chunks() {
+    fn a_large_checkpoint_takes_several_chunks_and_a_later_one_only_its_changes() {
         let rows = Vec::from_iter((0..300).map(|key| (8 + u64::from(key % 2), key, 50_000)));
-        assert!(check(&[rows, vec![(8, 2, 0), (9, 3, 0), (8, 4, 9)]], 0b0111_1111, |key| key != 5) > 1);
+        let rounds = [rows, vec![(8, 2, 0), (9, 3, 0), (8, 4, 9)]];
+        let [whole, changes] = [0, 1].map(|followed| check(&rounds, 0b0111_1111, followed, |key| key != 5));
+        assert!(whole.len() > 1 && changes.iter().sum::<usize>() < 500_000, "{whole:?} {changes:?}");
     }
 
     #[test]
     fn a_damaged_chunk_is_refused() {
         let scratch = tempfile::tempdir().unwrap();
         let (from, to) = (scratch.path().join("from"), scratch.path().join("to"));
-        let (checkpoint, _) = write(&from, &[vec![(7, 1, 8), (9, 2, 8)]]);
-        let chunk = export_chunk(&from, &checkpoint, 0, &|_| true, &mut |_, _, _| true).unwrap();
-        let mut writer = ImportWriter::create(&to).unwrap();
+        write(&from, &[vec![(7, 1, 8), (9, 2, 8)]], &mut |_| {});
+        let mut writer = ImportWriter::new(&to);
+        writer.follow(&export_manifest(&from, Some(1)).unwrap(), &|_, _| true).unwrap();
+        let chunk = export_chunk(&from, &writer.request().unwrap(), &mut |_, _, _| true).unwrap();
         for at in 0..chunk.len() {
             let mut changed = chunk.clone();
             changed[at] ^= 1;
             assert!(writer.push(&changed).is_err() && writer.push(&chunk[..at]).is_err());
         }
-        assert!(!ImportWriter::is_complete(&to));
+        assert!(writer.commit().is_err() && !ImportWriter::is_complete(&to));
     }
 }

@@ -309,7 +309,7 @@ pub(super) fn first_entry(mut payload: &[u8]) -> Option<(TableId, &[u8])> {
 }
 
 /// The location of a block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct BlockLocation {
     /// The version whose data file contains the block.
     pub(super) file: u64,

@@ -18,6 +18,8 @@ pub struct LoadedShard {
     shard: Shard,
     held: Option<Checkpoint>,
     dropped: Dropped,
+    /// It has only some of the records that its checkpoint counts.
+    is_import: bool,
 }
 
 /// How a part of the next checkpoint relates to what is loaded.
@@ -31,7 +33,13 @@ impl LoadedShard {
     /// It holds nothing.
     #[must_use]
     pub fn new(options: ShardOptions) -> Self {
-        Self { shard: Shard::new(options), held: None, dropped: Dropped::default() }
+        Self { shard: Shard::new(options), held: None, dropped: Dropped::default(), is_import: false }
+    }
+
+    /// Like [`new`](Self::new), for the copy of an [`ImportWriter`](super::ImportWriter).
+    #[must_use]
+    pub fn for_import(options: ShardOptions) -> Self {
+        Self { is_import: true, ..Self::new(options) }
     }
 
     /// Undoes the changes of `shard` since `checkpoint`, which it has written or was restored from. Tables that have not
@@ -40,7 +48,7 @@ impl LoadedShard {
     #[must_use]
     pub fn rolled_back(mut shard: Shard, checkpoint: Checkpoint) -> Self {
         match shard.roll_back(checkpoint.version(), checkpoint.records()) {
-            Some(dropped) => Self { shard, held: Some(checkpoint), dropped },
+            Some(dropped) => Self { shard, held: Some(checkpoint), dropped, is_import: false },
             None => Self::new(ShardOptions { budget_bytes: shard.budget_bytes() }),
         }
     }
@@ -60,7 +68,7 @@ impl LoadedShard {
 
     /// Makes it hold `next`, one of `checkpoints`. Also returns the size of the blocks that were needed for that.
     pub fn update(self, checkpoints: &mut Checkpoints<impl Device>, next: &Checkpoint) -> Result<(Self, u64), CheckpointError> {
-        let Self { mut shard, held, dropped } = self;
+        let Self { mut shard, held, dropped, is_import } = self;
         let mut held = held.filter(|held| held.vnode_count() == next.vnode_count()).as_ref().map(by_part).unwrap_or_default();
         if dropped.has_ordered {
             held.remove(&Part::Ordered);
@@ -75,13 +83,17 @@ impl LoadedShard {
         // Removing a record costs more than loading one.
         let bytes = if 3 * replaced.len() >= held.len() {
             shard = Shard::new(ShardOptions { budget_bytes: shard.budget_bytes() });
-            checkpoints.restore(next, &mut shard, 0..next.vnode_count(), |_, _| true).map(|_| next.block_bytes())?
+            checkpoints.restore_some(next, &mut shard, &|_| true, &mut |_, _| true).map(|()| next.block_bytes())?
         } else {
             let reread = read_tables_again(checkpoints, &mut shard, next, &parts, dropped.point)?;
             remove_outdated(checkpoints, &mut shard, next.vnode_count(), &parts, &replaced)?;
             reread + add_blocks(checkpoints, &mut shard, next, &parts)?
         };
-        Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default() }, bytes))
+        if shard.records() != next.records() && !is_import {
+            let because = format!("found {} records, expected {}", shard.records(), next.records());
+            return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
+        }
+        Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default(), is_import }, bytes))
     }
 }
 
@@ -165,10 +177,6 @@ fn add_blocks(
     for blocks in parts.values().map(|of| &of.blocks[of.loaded..]) {
         checkpoints.restore_part(blocks, shard, &mut restore)?;
         bytes += size_of_blocks(blocks);
-    }
-    if shard.records() != next.records() {
-        let because = format!("found {} records, expected {}", shard.records(), next.records());
-        return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
     }
     Ok(bytes)
 }

@@ -31,7 +31,7 @@ use crate::framed_file::FrameError;
 use crate::raw::SYSTEM_PAGE_BYTES;
 use crate::shard::{CaptureKind, TableId};
 pub(crate) use describe::Described;
-pub use export::{ImportWriter, export_chunk, read_import};
+pub use export::{ImportWriter, export_chunk, export_manifest, read_import};
 use format::{BlockLocation, ManifestBody, Role, data_name, manifest_name, open_block, role};
 pub(crate) use format::{SectionKind, SectionWriter};
 pub use image::{Image, Part, vnode_of};

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiderace_crds::admin::v1::{RescaleRequest, StartSource, StartedFrom, StatusReply};
+use tiderace_crds::admin::v1::{PrefetchStatus, RescaleRequest, StartSource, StartedFrom, StatusReply};
 use tiderace_crds::admin::{DropSlotsReply, Problem, StopMode, WorkerState};
 use tiderace_engine::connect::{Secrets, SinkRef, Slot, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
@@ -116,7 +116,7 @@ pub(crate) struct Host {
     pub(super) stop: StopSignal,
     pub threads: Threads,
     /// The process's, so it outlasts the epoch.
-    pub(super) warm: Arc<WarmState>,
+    pub warm: Arc<WarmState>,
     /// Gets the request that ends the epoch; `None` if the pod can't follow one.
     pub(super) rescale: Option<watch::Sender<Option<RescaleRequest>>>,
     job: String,
@@ -169,6 +169,7 @@ struct Facts {
     /// What the start is waiting for before its first run.
     waiting: Option<String>,
     moving_vnodes: Option<u32>,
+    prefetch: Option<PrefetchStatus>,
     is_donor: bool,
     /// Whether another worker has said that the job has finished.
     is_finished_without_run: bool,
@@ -289,6 +290,11 @@ impl Host {
         lock(&self.facts).moving_vnodes = vnodes;
     }
 
+    /// Records how far the pod has come with the vnodes for a rescale.
+    pub fn set_prefetch(&self, status: Option<PrefetchStatus>) {
+        lock(&self.facts).prefetch = status;
+    }
+
     /// How many vnodes of the job are moving to other workers; `None` once the start has a checkpoint.
     pub fn moving_vnodes(&self) -> Option<u32> {
         let facts = lock(&self.facts);
@@ -299,6 +305,7 @@ impl Host {
         let Facts { started, notices, .. } = &mut *lock(&self.facts);
         if let Some(started) = started.as_mut().filter(|started| !started.from.is_committed) {
             started.from.is_committed = true;
+            self.warm.clear_prefetched();
             notices.version += 1;
         }
     }

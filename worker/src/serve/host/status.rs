@@ -94,6 +94,7 @@ impl Host {
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
         reply.notices = facts.notices.reported.iter().map(redacted).collect();
+        reply.prefetch.clone_from(&facts.prefetch);
         reply.notices_version = facts.notices.version;
         reply.unsent_rows.clone_from(&facts.unsent_rows);
         reply.running_since_ms = facts.running_since_ms;

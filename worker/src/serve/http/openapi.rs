@@ -7,7 +7,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotRequest};
-use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, RescaleRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, PrefetchRequest, RescaleRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{
     DropSlotsReply, DropSlotsRequest, EPOCH_HEADER, ErrorReply, ExceptionsReply, JOB_UID_HEADER, TOKEN_HEADER, VersionReply,
 };
@@ -93,6 +93,19 @@ const CALLS: &[Call] = &[
             (403, "The client certificate lacks the DNS name `tiderace-operator`."),
             EPOCH_OR_STALE,
         ],
+        planner: false,
+    },
+    Call {
+        method: "post",
+        path: "/v1/prefetch",
+        doc: "Has a pod fetch the vnodes that a rescale will give it while rows still flow, and keep up with their checkpoints. \
+              Returns immediately; `prefetch` in the status shows the progress. The pod removes them unless the request is repeated, \
+              or the rescale begins, within 90 s.",
+        query: &[],
+        request: Some(schema::<PrefetchRequest>),
+        success: 202,
+        reply: Some(schema::<StatusReply>),
+        refusals: &[(400, "The request is invalid."), (403, "The caller is not the operator."), EPOCH_OR_STALE],
         planner: false,
     },
     Call {

@@ -14,6 +14,7 @@ use crate::job::job_file::JobFile;
 use crate::serve::peers::Membership;
 use crate::serve::setup::Orders;
 use crate::serve::start::Start;
+use crate::transfer::hosts_of;
 
 /// Relative to the working directory.
 const DIRECTORY: &str = ".copies";
@@ -29,6 +30,7 @@ pub(in crate::serve) fn open(
 ) -> Result<Arc<Copies>> {
     checkpoints::check_copies(file, directory)?;
     let (work, ordinal, workers) = (&arguments.work_directory, membership.ordinal(), membership.workers());
+    let is_in_bucket = directory.is_some_and(is_remote);
     let directory = directory.filter(|directory| !is_remote(directory) && checkpoints::is_private(directory));
     let start = Start::of(file, arguments);
     let copies = Copies::open(Settings {
@@ -41,7 +43,10 @@ pub(in crate::serve) fn open(
         place: Place { node: arguments.node.clone().unwrap_or_default(), zone: arguments.zone.clone().unwrap_or_default() },
     })?;
     orders.transfer.set_copies(copies.clone());
+    let absent = orders.order.as_ref().filter(|_| is_in_bucket || copies.wanted() > 1).map(|order| hosts_of(&order.absent));
+    orders.transfer.set_absent(absent.unwrap_or_default());
     if !has_ended {
+        orders.transfer.wait_for_commit()?;
         // A restore replaces the state, and a worker that a rescale adds has none.
         let needs_none = orders
             .order

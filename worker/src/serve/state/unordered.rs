@@ -7,6 +7,7 @@ use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::StoredJobs;
 use tiderace_engine::runtime::restore::Shape;
 use tiderace_runner::checkpoint_options;
+use tiderace_runner::group::Absent;
 
 use super::empty_start::{JobSize, check_checkpoint_of_run};
 use crate::job::checkpoints;
@@ -45,5 +46,5 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
         // Where checkpoints go depends on the number of workers.
         size.warn_of_unused_checkpoints(&[of_worker, named], plan.definition());
     }
-    Ok(Located { planner, plan, checkpoints, mirror: None, repeat: None })
+    Ok(Located { planner, plan, checkpoints, mirror: None, repeat: None, absent: Absent::default() })
 }

@@ -15,14 +15,33 @@ pub(crate) fn annotate(pods: &mut Pods, text: &str) {
     pods.environment.push((VARIABLE.to_owned(), text.to_owned()));
 }
 
+/// The workers and pods that take part in a rescale.
+fn present(count: usize, absent: &Value) -> impl Iterator<Item = usize> {
+    (0..count).filter(|worker| absent.as_array().unwrap().iter().all(|absent| absent["ordinal"] != *worker))
+}
+
+/// Waits until the workers of the next epoch have fetched their vnodes. Returns how many bytes that took.
+fn prefetch(pods: &Pods, workers: usize, absent: &Value) -> u64 {
+    let epoch = &pods.await_status(present(workers, absent).next().unwrap(), is_committed)["epoch"];
+    let request = json!({"epoch": epoch, "workers": workers, "absent": absent}).to_string();
+    present(workers, absent).for_each(|pod| drop(pods.call(pod, "POST", "/v1/prefetch", &request)));
+    let done = present(workers, absent).map(|pod| pods.await_status(pod, |status| status["prefetch"]["isDone"] == true));
+    done.map(|status| status["prefetch"]["bytes"].as_u64().unwrap()).sum()
+}
+
+pub(super) fn is_committed(status: &Value) -> bool {
+    status["state"] == "Running" && status["startedFrom"]["isCommitted"] == true
+}
+
 /// Stops the workers and records the next epoch, without telling the running processes. Returns the request.
-fn stop_and_annotate(pods: &mut Pods, workers: usize) -> Value {
-    let status = pods.await_status(0, |status| status["state"] == "Running" && status["startedFrom"]["isCommitted"] == true);
+fn stop_and_annotate(pods: &mut Pods, workers: usize, absent: &Value) -> Value {
+    let first = present(workers, absent).next().unwrap();
+    let status = pods.await_status(first, is_committed);
     let (epoch, before) = (status["epoch"].as_u64().unwrap(), status["cluster"]["workers"].as_array().unwrap().len());
-    pods.call(0, "POST", "/v1/stop", &json!({"operationId": "rescale", "epoch": epoch, "mode": "Drain"}).to_string());
-    (0..before).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
-    let previous = if status["hasSharedCheckpoints"] == true { 0 } else { before };
-    let order = json!({"id": format!("after-{epoch}"), "hasVolume": true, "previousWorkers": previous, "expectsState": true});
+    pods.call(first, "POST", "/v1/stop", &json!({"operationId": "rescale", "epoch": epoch, "mode": "Drain"}).to_string());
+    present(before, absent).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
+    let id = format!("after-{epoch}");
+    let order = json!({"id": id, "hasVolume": true, "previousWorkers": before, "expectsState": true, "absent": absent});
     let request = json!({"epoch": epoch + 1, "workers": workers, "order": order});
     annotate(pods, &request.to_string());
     request
@@ -30,16 +49,28 @@ fn stop_and_annotate(pods: &mut Pods, workers: usize) -> Value {
 
 /// Sends the request to the first `told` pods, and waits for the first checkpoint of its epoch.
 fn follow(pods: &Pods, request: &Value, told: usize) {
-    (0..told).for_each(|pod| drop(pods.call(pod, "POST", "/v1/rescale", &request.to_string())));
-    for worker in 0..request["workers"].as_u64().unwrap() as usize {
+    let absent = &request["order"]["absent"];
+    present(told, absent).for_each(|pod| drop(pods.call(pod, "POST", "/v1/rescale", &request.to_string())));
+    for worker in present(request["workers"].as_u64().unwrap() as usize, absent) {
         pods.await_status(worker, |status| status["epoch"] == request["epoch"] && status["startedFrom"]["isCommitted"] == true);
     }
 }
 
 /// All pods get the request.
 pub(crate) fn rescale(pods: &mut Pods, workers: usize) {
-    let request = stop_and_annotate(pods, workers);
+    rescale_without(pods, workers, &json!([]));
+}
+
+pub(super) fn rescale_without(pods: &mut Pods, workers: usize, absent: &Value) {
+    prefetch(pods, workers, absent);
+    let request = stop_and_annotate(pods, workers, absent);
     follow(pods, &request, pods.all().end);
+}
+
+/// The `field` of each line of a pod's log with this message.
+pub(super) fn logged(pods: &Pods, pod: usize, message: &str, field: &str) -> Vec<u64> {
+    let lines = Vec::from_iter(pods.log(pod).lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
+    lines.iter().filter(|line| line["message"] == message).map(|line| line[field].as_u64().unwrap()).collect()
 }
 
 /// How often the worker's core has found its records in memory, and read none.
@@ -85,10 +116,32 @@ fn workers_keep_their_processes_and_the_state_in_their_memory() {
 }
 
 #[test]
+fn new_vnodes_are_fetched_and_loaded_while_rows_flow() {
+    let (mut pods, mut job) = with_volumes(1);
+    job.await_all_rows();
+    // A request that is replaced leaves nothing behind for the next.
+    prefetch(&pods, 2, &json!([]));
+    for (workers, importer) in [(4, 3), (2, 1)] {
+        let early_bytes = prefetch(&pods, workers, &json!([]));
+        job.make_progress();
+        job.await_all_rows();
+        let earlier = logged(&pods, importer, "fetched vnodes", "bytes").len();
+        rescale(&mut pods, workers);
+        let late = logged(&pods, importer, "fetched vnodes", "bytes").split_off(earlier);
+        assert!(late.iter().sum::<u64>() * 4 < early_bytes, "{late:?} after {early_bytes}");
+        assert_eq!(logged(&pods, importer, "merging vnodes that are in memory", "core").len(), earlier + late.len());
+        assert!(!pods.path(importer, "work/.transfer/prefetched").exists());
+        job.make_progress();
+    }
+    job.await_all_rows();
+    job.assert_output_of_one_process();
+}
+
+#[test]
 fn a_restarted_container_follows_the_rescale_and_copies_go_on() {
     let (mut pods, mut job) = with_volumes(2);
     await_copies(&pods, 0);
-    let request = stop_and_annotate(&mut pods, 4);
+    let request = stop_and_annotate(&mut pods, 4, &json!([]));
     pods.kill(3);
     pods.start(3);
     follow(&pods, &request, 3);
@@ -110,7 +163,7 @@ fn a_restarted_container_follows_the_rescale_and_copies_go_on() {
 #[test]
 fn moving_vnodes_are_reported_until_the_first_checkpoint() {
     let (mut pods, job) = with_volumes(1);
-    let request = stop_and_annotate(&mut pods, 4);
+    let request = stop_and_annotate(&mut pods, 4, &json!([]));
     // With another plan, the fourth worker keeps the run from starting.
     pods.set_job_of(3, &job.sql().replace("t.id % 7", "t.id % 8"));
     pods.kill(3);
@@ -130,6 +183,9 @@ fn with_a_bucket_workers_keep_their_processes_too() {
         assert!(warm_starts(&pods, 1) > before, "worker 1 of {workers} has read its state");
         job.make_progress();
     }
+    assert!(!logged(&pods, 1, "merging vnodes that are in memory", "core").is_empty(), "worker 0 has passed the vnodes on");
+    rescale(&mut pods, 1);
+    job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();
 }

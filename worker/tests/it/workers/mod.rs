@@ -1,5 +1,6 @@
 //! One job on several real processes, which are killed, paused and stopped. Its output must equal that of one undisturbed process.
 
+mod absent;
 pub(crate) mod copies;
 pub(crate) mod failover;
 mod hints;

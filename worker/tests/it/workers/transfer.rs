@@ -234,7 +234,7 @@ fn with_a_bucket_worker_0_downloads_no_state_of_workers_that_stay() {
     site.next_epoch();
     site.pods.all().for_each(|worker| site.remove_volume(worker));
     site.change(3, Value::Null);
-    assert_eq!(site.fetched_vnodes(2).0, [1]);
+    assert_eq!(site.fetched_vnodes(2).0, [0, 1]);
     let of_worker_1 = site.pods.path(0, "work/.mirrors/worker-0.s3-mirror/worker-1/checkpoints");
     assert!(of_worker_1.join("job.json").exists() && !of_worker_1.join("core-1").exists());
     site.job.make_progress();
@@ -420,6 +420,7 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     site.workers = 0;
     let (_server, uri) = site.serve("last");
     assert_eq!(site.change(2, restore(&uri, "Continue"))["source"], "Savepoint");
+    assert!(site.pods.log(1).contains("rewriting this worker's share"), "the savepoint has passed through worker 0");
     site.job.make_progress();
     site.assert_all_rows_once();
 }

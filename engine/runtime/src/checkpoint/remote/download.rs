@@ -23,9 +23,9 @@ pub(super) type Sequences = BTreeMap<usize, u64>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Resume,
-    /// To prepare the start of so many workers, and to resume worker 0. The others' tables are left out, unless they go.
+    /// To prepare the start of so many pods, and to resume worker 0. The tables of workers that have another pod are left out.
     Prepare {
-        workers: usize,
+        pods: usize,
     },
     /// To resume one worker, whose volume another process may still be writing. The folder may then end up incomplete, and
     /// behind the volume's log.
@@ -92,7 +92,7 @@ fn fetch(bucket: &Bucket<'_>, volumes: &[Volume<'_>], folder: &Path, purpose: Pu
     for Volume { worker, log, record, .. } in volumes {
         let files = record.files.iter().filter(|(path, _)| match purpose {
             Purpose::Resume | Purpose::ResumeWorker(_) => true,
-            Purpose::Prepare { workers } => !(1..workers).contains(worker) || !is_of_tables(path),
+            Purpose::Prepare { pods } => !(1..pods).contains(worker) || !is_of_tables(path),
             Purpose::Read => !is_piece(path),
         });
         wanted.extend(files.map(|(path, entry)| (path.as_str(), (log, entry))));

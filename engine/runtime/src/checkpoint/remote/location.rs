@@ -103,9 +103,9 @@ impl WorkingDirectory {
         self.download(Purpose::Resume, say)
     }
 
-    /// Like [`Self::download_all`], without the tables that the job's other workers download by themselves.
-    pub fn download_for_start(&self, say: Say<'_>) -> Result<()> {
-        self.download(Purpose::Prepare { workers: self.origin.as_ref().map_or(1, |origin| origin.workers) }, say)
+    /// Like [`Self::download_all`], without the tables that the others of this many `pods` download by themselves.
+    pub fn download_for_start(&self, pods: usize, say: Say<'_>) -> Result<()> {
+        self.download(Purpose::Prepare { pods }, say)
     }
 
     /// Adds what [`Self::download_for_start`] has left out, and removes a prepared start. Fails if the job has gone on since.
@@ -120,7 +120,7 @@ impl WorkingDirectory {
 
     fn download(&self, purpose: Purpose, say: Say<'_>) -> Result<()> {
         let Some(Origin { url, workers, lacks_tables, .. }) = &self.origin else { return Ok(()) };
-        lacks_tables.store(matches!(purpose, Purpose::Prepare { workers: 2.. }), Ordering::Relaxed);
+        lacks_tables.store(matches!(purpose, Purpose::Prepare { pods: 2.. }), Ordering::Relaxed);
         let downloaded = download(&Bucket::open(url, Code::CheckpointFailed, say)?, &self.path, purpose)?;
         let session = Session { url: url.clone(), id: cache::unique(), workers: *workers, downloaded };
         let bytes = encode(&session, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
@@ -210,7 +210,7 @@ impl LocalCopy {
         }
         let (bucket, folder) = (Bucket::open(location, Code::CheckpointFailed, say)?.or_unencoded()?, Temporary::create()?);
         if bucket.connect()?.iter().any(|file| file == INDEX_FILE) {
-            Index::download(&bucket, folder.path())?;
+            Index::download(&bucket, folder.path(), &|_| true)?;
         } else {
             download(&bucket, folder.path(), Purpose::Read)?;
         }

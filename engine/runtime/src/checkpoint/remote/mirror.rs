@@ -62,7 +62,8 @@ pub(crate) fn is_piece(path: &str) -> bool {
 }
 
 /// Whether a path is in the folder of a core.
-pub(super) fn is_of_tables(path: &str) -> bool {
+#[must_use]
+pub fn is_of_tables(path: &str) -> bool {
     path.rsplit('/').nth(1).is_some_and(|folder| folder.starts_with("core-"))
 }
 

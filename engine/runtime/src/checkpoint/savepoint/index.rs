@@ -17,6 +17,9 @@ pub(crate) const INDEX_FILE: &str = "savepoint.json";
 const FORMAT: u32 = 1;
 const INDEX_BYTES_MAX: u64 = 256 << 20;
 
+/// Chooses files of a savepoint by their relative paths.
+pub type Wanted<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
 /// The content of [`INDEX_FILE`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Index {
@@ -124,15 +127,16 @@ fn unfinished(location: &Path) -> Diagnostic {
 }
 
 impl Index {
-    /// Reads the index of the savepoint in a folder, and checks all files against it.
-    pub(super) fn verify(folder: &Path, say: Say<'_>) -> Result<Self> {
+    /// Reads the index of the savepoint in a folder, and checks the files that `is_wanted` accepts against it.
+    pub(super) fn verify(folder: &Path, is_wanted: Wanted<'_>, say: Say<'_>) -> Result<Self> {
         let mut bytes = Vec::new();
         match File::open(folder.join(INDEX_FILE)).and_then(|file| file.take(INDEX_BYTES_MAX).read_to_end(&mut bytes)) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound && folder.is_dir() => return Err(unfinished(folder)),
             Err(error) => return Err(unreadable(folder, INDEX_FILE, &error)),
         }
-        let index = Self::decode(folder, &bytes)?;
+        let mut index = Self::decode(folder, &bytes)?;
+        index.files.retain(|path, _| is_wanted(path));
         let progress = Progress::new("verified", index.bytes(), say);
         index.check_files(folder, |path, _| match File::open(folder.join(path)).and_then(|file| digest(&file, &progress)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -141,11 +145,12 @@ impl Index {
         Ok(index)
     }
 
-    /// Downloads the savepoint in a bucket to an empty folder, and checks all files.
-    pub(crate) fn download(bucket: &Bucket<'_>, folder: &Path) -> Result<Self> {
+    /// Downloads and checks the files that `is_wanted` accepts of the savepoint in a bucket.
+    pub(crate) fn download(bucket: &Bucket<'_>, folder: &Path, is_wanted: Wanted<'_>) -> Result<Self> {
         let location = Path::new(bucket.url());
         let bytes = bucket.read(INDEX_FILE)?.ok_or_else(|| unfinished(location))?;
-        let index = Self::decode(location, &bytes)?;
+        let mut index = Self::decode(location, &bytes)?;
+        index.files.retain(|path, _| is_wanted(path));
         let progress = Progress::new("downloaded", index.bytes(), bucket.say());
         index.check_files(location, |path, expected| bucket.download(path, expected.bytes, &folder.join(path), &progress))?;
         fs::write(folder.join(INDEX_FILE), bytes).map_err(|error| unreadable(folder, INDEX_FILE, &error))?;

@@ -15,11 +15,12 @@ mod source;
 use std::path::{Path, PathBuf};
 
 pub use self::destination::SavepointDestination;
-pub use self::index::{Outline, check_not_savepoint};
+pub use self::index::{Outline, Wanted, check_not_savepoint};
 pub use self::listing::{ListedSavepoint, list_savepoints};
-pub use self::objects::{OpenFile, delete_savepoint, download_savepoint, upload_savepoint};
+pub use self::objects::{OpenFile, delete_savepoint, download_savepoint, download_savepoint_part, upload_savepoint};
 pub use self::part::{VolumePart, newest_on_volume};
 pub use self::source::{PinnedCheckpoint, SavepointSource};
+pub use super::remote::mirror::is_of_tables;
 
 use self::index::{INDEX_FILE, Index, damaged};
 use super::remote::bucket::{Bucket, check_local};
@@ -51,13 +52,18 @@ pub struct Savepoint {
 impl Savepoint {
     /// Opens the savepoint in a folder, or downloads the one at `s3://bucket/prefix`. Reads every file to check it.
     pub fn open(location: &Path, say: Say<'_>) -> Result<Self> {
+        Self::open_part(location, &|_| true, say)
+    }
+
+    /// Like [`Self::open`], with only the files that `is_wanted` accepts. It may leave out [tables](is_of_tables).
+    pub fn open_part(location: &Path, is_wanted: Wanted<'_>, say: Say<'_>) -> Result<Self> {
         let (index, download) = if is_remote(location) {
             let (bucket, folder) = (Bucket::open(location, Code::SavepointFailed, say)?, Temporary::create()?);
             bucket.connect()?;
-            (Index::download(&bucket.or_unencoded()?, folder.path())?, Some(folder))
+            (Index::download(&bucket.or_unencoded()?, folder.path(), is_wanted)?, Some(folder))
         } else {
             check_local(location)?;
-            (Index::verify(location, say)?, None)
+            (Index::verify(location, is_wanted, say)?, None)
         };
         let found = StoredCheckpoint::open(download.as_ref().map_or(location, Temporary::path))?;
         let checkpoint = found.filter(|found| found.job() == index.job && found.version() == index.version).ok_or_else(|| {

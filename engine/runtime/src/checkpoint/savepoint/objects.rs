@@ -9,7 +9,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::index::{INDEX_FILE, Index, Outline};
+use super::index::{INDEX_FILE, Index, Outline, Wanted};
 use crate::checkpoint::manifest::{Form, decode, encode};
 use crate::checkpoint::remote::bucket::Bucket;
 use crate::checkpoint::remote::files::{Progress, Say, is_plain};
@@ -94,7 +94,12 @@ pub fn upload_savepoint(location: &Path, owner: &str, outline: &Outline, open: O
 
 /// Downloads the savepoint at `s3://bucket/prefix` to an empty folder, and checks all files.
 pub fn download_savepoint(location: &Path, folder: &Path, say: Say<'_>) -> Result<()> {
-    Index::download(&connect(location, say)?.or_unencoded()?, folder).map(drop)
+    download_savepoint_part(location, folder, &|_| true, say)
+}
+
+/// Like [`download_savepoint`], with only the files that `is_wanted` accepts.
+pub fn download_savepoint_part(location: &Path, folder: &Path, is_wanted: Wanted<'_>, say: Say<'_>) -> Result<()> {
+    Index::download(&connect(location, say)?.or_unencoded()?, folder, is_wanted).map(drop)
 }
 
 /// Removes the savepoint at `s3://bucket/prefix`, finished or not, and no other object. Returns whether there was one.

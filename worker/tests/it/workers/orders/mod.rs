@@ -5,6 +5,7 @@ mod identity;
 mod kafka;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod rewrites;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,0 +1,111 @@
+//! Each worker rewrites its own share of the state for an edit or a restore, and exchanges the results with the others.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::plan::{Planner, RestoreOptions};
+use tiderace_engine::runtime::restore::{PendingRewrite, RewriteStep, Scratch, worker_volume};
+
+use super::files::{self, Listing, failed};
+use super::gather::Selection;
+use super::savepoints::SavepointSource;
+use super::wait::{Fault, Watcher};
+use super::{Transfer, routes};
+use crate::job::planning::first_error;
+
+/// In the scratch folder: what the other workers have sent.
+pub(super) const RECEIVED_FOLDER: &str = "received";
+
+/// What a worker needs to plan the change of the state as worker 0 has.
+#[derive(Debug)]
+pub(crate) struct Rewriter {
+    pub planner: Planner,
+    pub sql: String,
+    pub scratch: Scratch,
+}
+
+impl Transfer {
+    /// Call it before the workers agree on a start.
+    pub fn set_rewriter(&self, rewriter: Rewriter) {
+        self.rewriter.get_or_init(|| rewriter);
+    }
+
+    /// Completes the start in `volume`, from the `savepoint` or from the checkpoints that every pod offers in `folder`.
+    pub(super) fn rewrite(&self, volume: &Path, folder: &str, savepoint: Option<&SavepointSource>) -> Result<()> {
+        let (Some(pending), Some(Rewriter { planner, sql, scratch })) = (PendingRewrite::find(volume)?, self.rewriter.get())
+        else {
+            return Ok(());
+        };
+        let planned = planner.plan_restore(sql, planner.plan(sql), Some(pending.stored()), &RestoreOptions::default());
+        let ((plan, migration), received) = (planned.map_err(first_error)?.into_parts(), self.scratch.join(RECEIVED_FOLDER));
+        tracing::info!(cores = pending.tables().len(), "rewriting this worker's share of the state");
+        self.watched(|watcher| {
+            match savepoint {
+                Some(savepoint) => {
+                    let tables = pending.tables();
+                    let is_wanted = |path: &str| tables.iter().any(|(_, folder)| Path::new(path).parent() == Some(folder));
+                    self.fetch_savepoint(savepoint, pending.stored().directory(), &is_wanted, watcher)?;
+                }
+                None => self.add_tables(&pending, (volume, folder), watcher)?,
+            }
+            let receive = |step: RewriteStep, worker: usize| self.receive((folder, step, worker), &received, watcher);
+            pending.run((&plan.graph, &migration), scratch, &|step| (watcher.report)(&format!("its state: {step}")), &receive)
+        })?;
+        files::remove(&received)
+    }
+
+    /// Fetches what a worker has for this one in a step. With a bucket, one that restarts makes those files anew.
+    fn receive(&self, (folder, step, worker): (&str, RewriteStep, usize), to: &Path, watcher: Watcher<'_>) -> Result<PathBuf> {
+        let (mut client, root, selection) =
+            (self.start_client(worker)?, routes::volume(folder), Selection::Rewritten(step, self.ordinal));
+        let what = format!("the state from worker {worker}");
+        let mut listing: Listing = watcher.retry(&what, || client.post(&root, &selection))?;
+        loop {
+            files::remove(to)?;
+            let fetched = client.download(&root, &listing, to, &what, watcher);
+            let before = std::mem::replace(&mut listing, watcher.retry(&what, || client.post(&root, &selection))?);
+            if listing == before {
+                return fetched.map(|()| step.output(to, self.ordinal));
+            }
+        }
+    }
+
+    /// Links the stored tables that are on this volume, and fetches those of donors.
+    fn add_tables(&self, pending: &PendingRewrite, (volume, folder): (&Path, &str), watcher: Watcher<'_>) -> Result<()> {
+        let (stored, mut donors) = (pending.stored(), BTreeSet::new());
+        for (worker, tables) in pending.tables() {
+            let link = stored.directory().join(&tables);
+            files::remove(&link)?;
+            let local = match volume.ancestors().nth(2) {
+                _ if worker == self.ordinal => volume.to_owned(),
+                // It has gone without a pod, so worker 0 has downloaded it from the bucket.
+                Some(download) if worker >= self.pods() => worker_volume(download, worker),
+                _ => {
+                    donors.insert(worker);
+                    continue;
+                }
+            };
+            let target = std::path::absolute(local.join(tables.file_name().unwrap_or_default()));
+            target.and_then(|target| std::os::unix::fs::symlink(target, &link)).map_err(|error| failed(&link, &error))?;
+        }
+        let tables = Selection::Tables(stored.checkpoint().clone());
+        donors.into_iter().try_for_each(|donor| self.fetch(donor, folder, &tables, &stored.volumes()[donor], watcher))
+    }
+
+    /// The files that this worker has for another in a step, relative to its `volume`.
+    pub(super) fn rewritten(&self, volume: &Path, step: RewriteStep, worker: usize) -> Result<Listing, Fault> {
+        if self.is_committed() {
+            let hint = "the job resumes from it when this worker is restarted";
+            return Err(Diagnostic::new(Code::RunInterrupted, "the start has a checkpoint already").hint(hint).into());
+        }
+        // Until then, `.start` may be that of an earlier change.
+        if !self.is_installed.load(Ordering::Acquire) || !step.output(volume, worker).exists() {
+            return Err(Fault::Wait("it rewrites its state".to_owned()));
+        }
+        let (relative, listing): (PathBuf, _) =
+            (step.output(Path::new(""), worker), files::list_all(&step.output(volume, worker))?);
+        Ok(listing.into_iter().map(|(path, bytes)| (format!("{}/{path}", relative.display()), bytes)).collect())
+    }
+}
