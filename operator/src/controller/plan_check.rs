@@ -143,7 +143,9 @@ impl Context {
         }
         let is_up = observation.observed.pods.iter().any(|pod| pod.is_running);
         let is_same_image = status.deployed.as_ref().is_some_and(|deployed| deployed.image == image);
-        let room = if is_up { self.room(&input).await? } else { Room::InPlace };
+        // The node of a worker that doesn't answer may be lost.
+        let answering = observation.observed.replies.iter().find_map(|(ordinal, reply)| reply.is_ok().then_some(*ordinal));
+        let room = if is_up { self.room(&input, answering.unwrap_or_default()).await? } else { Room::InPlace };
         let has_room = matches!(room, Room::InPlace);
         let request = self.request_with_previous(job, status, statements).await?;
         // Neither the planner nor the running worker has the new revision's modules.

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::api_server::{ApiServer, Fault};
 use crate::operator::{World, condition};
 use crate::pods::until_reason;
+use crate::room::place_on_nodes;
 use crate::several_workers::{job, pod_uids};
 use crate::snapshot_workers::SNAPSHOTS;
 use crate::upgrades::{FITTING, apply, lineage, new_world, sql, start, status};
@@ -56,6 +57,24 @@ async fn an_edit_and_its_rollback_go_on_without_a_worker_on_a_lost_or_a_drained_
         world.until("the rollback", |server| is_back(job(server))).await;
         until_absent(&mut world, expected).await;
         assert_eq!(condition(&job(&world.server), "Running")["status"], "True");
+        bring_back(&mut world).await;
+    }
+}
+
+#[tokio::test]
+async fn larger_workers_need_no_room_on_the_node_of_an_absent_one() {
+    for (pod, node, is_lost) in [("orders-2", "node-2", false), ("orders-0", "node-0", true)] {
+        let mut world = with_copies(json!({})).await;
+        place_on_nodes(&world);
+        let mut node = world.server.get("nodes", node).unwrap();
+        node["spec"]["taints"] = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]);
+        world.server.apply("nodes", node);
+        evict(&mut world, pod, is_lost).await;
+        // Only a trial pod would request CPU before the old workers stop.
+        world.server.state().workers.no_room = true;
+        world.change(json!({"resources": {"cpu": 2}}));
+        world.until("the change", |server| job(server)["status"]["operation"]["type"] == "Upgrade").await;
+        world.server.state().workers.no_room = false;
         bring_back(&mut world).await;
     }
 }

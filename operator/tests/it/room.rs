@@ -25,6 +25,11 @@ fn put_node(server: &ApiServer, name: &str, cpu: u32) {
 /// A running job whose workers each have a node of two cores.
 async fn on_nodes(spec: Value) -> World {
     let world = running(spec).await;
+    place_on_nodes(&world);
+    world
+}
+
+pub fn place_on_nodes(world: &World) {
     for name in world.server.names("pods") {
         let mut pod = world.server.get("pods", &name).unwrap();
         let node = name.replace("orders", "node");
@@ -32,7 +37,6 @@ async fn on_nodes(spec: Value) -> World {
         pod["spec"]["nodeName"] = json!(node);
         world.server.apply("pods", pod);
     }
-    world
 }
 
 /// Another pod takes a core of a node.

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use tiderace_crds::admin::v1::{AbsentWorker, PrefetchRequest, StatePolicy};
 use tiderace_crds::v1alpha1::{Deployed, OperationKind, OrderStage, Step, StreamingJobStatus, UpgradeMode};
 
+use super::replies::{Replies, hosts};
 use super::verdict::Verdict;
 use super::{Pass, Target, find, has_checkpoint, starts_workers, wants_restore};
 
@@ -26,6 +27,12 @@ pub(crate) fn ordered_absent(status: &StreamingJobStatus) -> &[AbsentWorker] {
 
 pub(crate) fn is_among(absent: &[AbsentWorker], ordinal: u32) -> bool {
     absent.iter().any(|worker| worker.ordinal == ordinal)
+}
+
+/// The workers that the job runs without and that don't answer.
+pub(crate) fn away(status: &StreamingJobStatus, replies: &Replies) -> Vec<u32> {
+    let ordered = ordered_absent(status).iter().map(|worker| worker.ordinal);
+    hosts(replies).into_keys().chain(ordered).filter(|ordinal| !replies.get(ordinal).is_some_and(Result::is_ok)).collect()
 }
 
 impl Pass<'_> {

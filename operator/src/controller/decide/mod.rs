@@ -46,7 +46,7 @@ use tiderace_crds::v1alpha1::{
     DesiredState, Lag, Operation, OperationKind, OrderStage, Outcome, OutcomeKind, Restarts, Rows, Step, StreamingJobStatus,
 };
 
-pub(crate) use absent::{is_among, ordered_absent};
+pub(crate) use absent::{away, is_among, ordered_absent};
 pub use action::{Action, Decision, Event, StateAction};
 pub(crate) use conditions::{Wanted as WantedCondition, transition};
 pub use conditions::{find, is_true};

@@ -26,7 +26,7 @@ use crate::controller::autoscale;
 use crate::controller::cache::StatementsVersion;
 use crate::controller::context::Context;
 use crate::controller::decide::{
-    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, combine, keeps_copies, pod_count,
+    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, away, combine, keeps_copies, pod_count,
     wants_restore, worker_count,
 };
 use crate::controller::execute::ExecuteError;
@@ -255,7 +255,8 @@ impl Context {
             // With checkpoints in an object store, a lost volume costs nothing.
             let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
             let claims = if is_shared { &[] } else { claims.as_slice() };
-            if is_due && let Some(problem) = self.obstacle(job, status, &input, &own, claims).await? {
+            let absent = if job.spec.replicas == count { away(status, &queried.replies) } else { Vec::new() };
+            if is_due && let Some(problem) = self.obstacle(job, status, &input, &own, &absent, claims).await? {
                 // Don't stop the running worker for one that can't start.
                 target = Target::Missing(problem);
             }
@@ -531,6 +532,7 @@ impl Context {
         status: &StreamingJobStatus,
         input: &TemplateInput<'_>,
         running: &[&Pod],
+        absent: &[u32],
         claims: &[ClaimFacts],
     ) -> Result<Option<Reason>, kube::Error> {
         let is_mounted = |claim: &&ClaimFacts| {
@@ -552,7 +554,7 @@ impl Context {
         if let Some(problem) = self.missing_for_template(job).await? {
             return Ok(Some(problem));
         }
-        match self.refusal_of_change(input, running).await {
+        match self.refusal_of_change(input, running, absent).await {
             Ok(problem) => Ok(problem),
             // The operator's own missing permissions are reported by the action that needs them.
             Err(error) if error.rejection().is_some() => Ok(None),

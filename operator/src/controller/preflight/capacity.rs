@@ -18,7 +18,13 @@ const NODES_READ_MAX: usize = 64;
 
 impl Context {
     /// What is lacking for the pods, each like `new`, that replace `running`. What the operator may not read doesn't count.
-    pub(super) async fn shortage(&self, input: &TemplateInput<'_>, new: &Pod, running: &[&Pod]) -> Option<Reason> {
+    pub(super) async fn shortage(
+        &self,
+        input: &TemplateInput<'_>,
+        new: &Pod,
+        running: &[&Pod],
+        absent: &[u32],
+    ) -> Option<Reason> {
         let before = u32::try_from(running.len()).unwrap_or(u32::MAX);
         // On a scale-down, every volume is mounted once more to hand over its state.
         let count = if has_shared_checkpoints(input.spec) { input.spec.replicas } else { input.spec.replicas.max(before) };
@@ -34,7 +40,9 @@ impl Context {
         if is_tried || self.has_node_autoscaler || spec.priority.is_some_and(|priority| priority > 0) {
             return None;
         }
-        let fitting = self.fitting(input, new, count, running).await.filter(|fitting| *fitting < count)?;
+        let ordinals = Vec::from_iter((0..count).filter(|ordinal| !absent.contains(ordinal)));
+        let count = ordinals.len();
+        let fitting = self.fitting(input, new, &ordinals, running).await.filter(|fitting| *fitting < count)?;
         let each = amounts([new]);
         let [cpu, memory] = ["cpu", "memory"].map(|name| amount_text(name, each.get(name).copied().unwrap_or_default()));
         let message = format!(
@@ -65,8 +73,8 @@ impl Context {
         quotas.iter().find_map(|quota| exceeded(quota, &wanted, &freed))
     }
 
-    /// How many of `count` pods the nodes can take once `running` are gone; `None` if that is unknown.
-    async fn fitting(&self, input: &TemplateInput<'_>, new: &Pod, count: u32, running: &[&Pod]) -> Option<u32> {
+    /// How many of these pods the nodes can take once `running` are gone; `None` if that is unknown.
+    async fn fitting(&self, input: &TemplateInput<'_>, new: &Pod, ordinals: &[u32], running: &[&Pod]) -> Option<usize> {
         let (each, spec) = (amounts([new]), new.spec.as_ref()?);
         let grows = |old: &&Pod| {
             let old = amounts([*old]);
@@ -75,7 +83,7 @@ impl Context {
         let moves = |old: &&Pod| {
             old.spec.as_ref().is_some_and(|old| old.node_selector != spec.node_selector || old.affinity != spec.affinity)
         };
-        if count as usize <= running.len() && !running.iter().any(|old| grows(old) || moves(old)) {
+        if ordinals.len() <= running.len() && !running.iter().any(|old| grows(old) || moves(old)) {
             return None;
         }
         let mut nodes = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await.ok()?.items;
@@ -86,7 +94,7 @@ impl Context {
         // The nodes that the old pods leave are the likeliest to have room.
         nodes.sort_by_key(|node| !running.iter().any(|pod| node_of(pod) == node.metadata.name.as_deref()));
         let mut choices: Vec<Vec<&Node>> = Vec::new();
-        for ordinal in 0..count {
+        for &ordinal in ordinals {
             let tied_to = self.nodes_of_volume(input, ordinal).await;
             choices
                 .push(nodes.iter().filter(|node| tied_to.as_ref().is_none_or(|selector| is_selected(node, selector))).collect());

@@ -54,14 +54,16 @@ impl Context {
         Ok(self.admit(input, freed).await?.err())
     }
 
-    /// Why the namespace or the nodes would not take all the workers that replace `running`, if they wouldn't.
+    /// Why the namespace or the nodes would not take all the workers that replace `running`, if they wouldn't. The
+    /// `absent` ones need no node.
     pub(crate) async fn refusal_of_change(
         &self,
         input: &TemplateInput<'_>,
         running: &[&Pod],
+        absent: &[u32],
     ) -> Result<Option<Reason>, ExecuteError> {
         Ok(match self.admit(input, Some(&amounts(running.iter().copied()))).await? {
-            Ok(pod) => self.shortage(input, &pod, running).await,
+            Ok(pod) => self.shortage(input, &pod, running, absent).await,
             Err(problem) => Some(problem),
         })
     }
@@ -103,15 +105,15 @@ impl Context {
     }
 
     /// Whether a worker fits on the node of the one that it replaces.
-    pub(crate) async fn room(&self, input: &TemplateInput<'_>) -> Result<Room, ExecuteError> {
+    pub(crate) async fn room(&self, input: &TemplateInput<'_>, ordinal: u32) -> Result<Room, ExecuteError> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), input.namespace);
-        let running = pods.get_opt(&names::first_pod(input.job)).await.or_else(at("reading the worker's pod"))?;
+        let running = pods.get_opt(&names::pod(input.job, ordinal)).await.or_else(at("reading the worker's pod"))?;
         let node = running.as_ref().and_then(|pod| pod.spec.as_ref()?.node_name.clone());
         let (Some(running), Some(node), Ok(new)) = (running, node, serde_json::from_value::<Pod>(input.pod())) else {
             return Ok(Room::InPlace);
         };
         if new.spec.as_ref().zip(running.spec.as_ref()).is_some_and(|(new, old)| is_placed_differently(new, old)) {
-            return Ok(Room::Elsewhere(self.nodes_of_volume(input, 0).await));
+            return Ok(Room::Elsewhere(self.nodes_of_volume(input, ordinal).await));
         }
         // An operator without these permissions leaves it to the scheduler.
         let Ok(Some(found)) = Api::<Node>::all(self.client.clone()).get_opt(&node).await else { return Ok(Room::InPlace) };
@@ -119,7 +121,7 @@ impl Context {
         if is_admitted && self.has_room_on(&node, &found, &running, &new).await {
             return Ok(Room::InPlace);
         }
-        Ok(Room::Elsewhere(self.nodes_of_volume(input, 0).await))
+        Ok(Room::Elsewhere(self.nodes_of_volume(input, ordinal).await))
     }
 
     /// Why no node could fit a worker even if nothing else ran there, if so. Used when the quota doesn't allow a trial pod.
