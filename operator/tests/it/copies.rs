@@ -106,6 +106,8 @@ async fn missing_copies_are_named_and_hold_drains_back() {
     assert!(message.contains("should have 2 copies, but that of worker 0 has 1"), "{message}");
     world.passes(3).await;
     assert_eq!((budget(&world), &condition(&job(&world.server), "Ready")["status"]), (json!(0), &json!("True")));
+    // From here on, a job that seems settled gets only health polls.
+    world.context = crate::operator::context(&world.server, &world.clock, std::time::Duration::from_secs(600));
     world.server.state().workers.lacks_copies = false;
     world.passes(3).await;
     assert_eq!((budget(&world), condition(&job(&world.server), "UnderReplicated")), (json!(1), Value::Null));

@@ -66,7 +66,7 @@ pub(crate) use verdict::checked_plan;
 pub use wording::problems_text;
 pub(crate) use workers::{WORKER_MISSING, worker_count};
 
-use crate::controller::render::names;
+use crate::controller::render::{exceptional_budget, names};
 
 /// The poll interval for a running job's worker, in milliseconds.
 pub const POLL_MS: u64 = 15_000;
@@ -183,6 +183,11 @@ impl Pass<'_> {
         self.update_marker();
         self.autoscale(&verdict);
         self.set_conditions(&verdict);
+        if exceptional_budget(&self.status) != exceptional_budget(self.before) {
+            // Only a full pass finds the disruption budget outdated, and no watch asks for one.
+            self.only_polls = false;
+            self.requeue(0);
+        }
         self.emit_events();
     }
 

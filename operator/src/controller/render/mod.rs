@@ -404,7 +404,7 @@ fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>
 }
 
 /// The `maxUnavailable` of a job's disruption budget, if it is not the usual one.
-fn exceptional_budget(status: &StreamingJobStatus) -> Option<Value> {
+pub(crate) fn exceptional_budget(status: &StreamingJobStatus) -> Option<Value> {
     if keeps_copies(&status.workers) {
         // A drained node is often deleted next, and must not take the last copy of some state with it.
         let is_single = find(&status.conditions, UNDER_REPLICATED).is_some_and(|condition| condition.reason == SINGLE_COPY);
