@@ -19,7 +19,7 @@ pub const PREVIOUS_DIRECTORY: &str = "/etc/tiderace/previous";
 pub const PREVIOUS_PLAN_VERSION_VARIABLE: &str = "TIDERACE_PREVIOUS_PLAN_VERSION";
 
 /// The newest checkpoint format that this version reads and writes.
-pub const CHECKPOINT_FORMAT: u32 = 3;
+pub const CHECKPOINT_FORMAT: u32 = 4;
 
 /// Which state a job starts with. It is idempotent: once an order has a checkpoint of its own, a worker resumes from that.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]

@@ -43,6 +43,8 @@ pub struct Start {
 pub struct OrderedState {
     /// Whether the workers of current images follow orders.
     pub is_on: bool,
+    /// Whether the images that follow orders are of version 0.2.
+    pub has_format_3: bool,
     /// Whether checkpoints go to a bucket.
     pub is_shared: bool,
     /// Whether workers write a checkpoint only when they are drained.
@@ -76,6 +78,10 @@ fn dropped() -> OperatorChange {
 }
 
 impl OrderedState {
+    pub fn format(&self) -> u32 {
+        if self.has_format_3 { 3 } else { CHECKPOINT_FORMAT }
+    }
+
     fn keys(&self, volumes: &[String]) -> Vec<String> {
         if self.is_shared { vec![BUCKET.to_owned()] } else { volumes.to_vec() }
     }
@@ -88,7 +94,7 @@ impl OrderedState {
     /// Adds to a check's reply what a current image says about state.
     pub fn compare(&self, reply: &mut PlanCheckReply, statements: &str, previous: Option<&str>) {
         if self.is_on {
-            reply.checkpoint_format = Some(CHECKPOINT_FORMAT);
+            reply.checkpoint_format = Some(self.format());
             reply.state = previous.map(|previous| match fits(previous, statements) {
                 true => StateDiff::default(),
                 false => StateDiff::new(StateOutcome::Dropped, vec![dropped()]),

@@ -312,8 +312,21 @@ async fn an_image_that_can_not_read_the_checkpoint_is_refused_in_every_mode() {
     for more in [json!({}), mode("Stateless"), mode("Savepoint")] {
         let mut world = running(more).await;
         let message = held(&mut world, json!({"image": "old:1"}), "CheckpointUnreadable").await;
-        assert!(message.contains("format 3") && message.contains("old:1"), "{message}");
+        assert!(message.contains("format 4") && message.contains("old:1"), "{message}");
     }
+}
+
+#[tokio::test]
+async fn a_job_of_format_3_is_edited_on_its_image_and_cannot_return_to_it_from_format_4() {
+    let mut world = new_world();
+    world.server.state().workers.ordered.has_format_3 = true;
+    start(&mut world, json!({"image": "tiderace:0.2", "upgrade": {"mode": "LastState"}})).await;
+    apply(&mut world, sql(FITTING)).await;
+    world.server.state().workers.ordered.has_format_3 = false;
+    apply(&mut world, json!({"image": "tiderace:0.3"})).await;
+    assert_eq!((lineage(&world), &status(&world)["state"]["checkpointFormat"]), (1, &json!(4)));
+    world.server.state().workers.ordered.has_format_3 = true;
+    held(&mut world, json!({"image": "tiderace:0.2"}), "CheckpointUnreadable").await;
 }
 
 /// A job as the last release left it, with a checkpoint.

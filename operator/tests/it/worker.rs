@@ -703,7 +703,7 @@ impl Workers {
         (reply.started_from, reply.plan_version) = (Some(start.from.clone()), Some(2));
         reply.has_shared_checkpoints = self.ordered.is_shared;
         reply.checkpoints_completed = process.volume.as_ref().map(|_| start.from.is_committed.into());
-        reply.checkpoint_format = reply.checkpoints_completed.filter(|count| *count > 0).map(|_| 3);
+        reply.checkpoint_format = reply.checkpoints_completed.filter(|count| *count > 0).map(|_| self.ordered.format());
         let host = self.group(&process.job).first().map_or(0, |uid| self.processes[uid].ordinal());
         reply.cluster = serde_json::from_value(view(host, &self.hosted(process))).unwrap();
         if process.copies > 1 {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Diagnostics};
 use tiderace_connect::connect::{ReplicationSlot, Secrets, SourceRef};
-use tiderace_crds::admin::v1::{self, CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StartSource, StartedFrom, StatePolicy};
+use tiderace_crds::admin::v1::{self, RestoreOrder, StartOrder, StartSource, StartedFrom, StatePolicy};
 use tiderace_planner::plan::{Edition, OperatorVerdict, Planner, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 use tiderace_runtime::runtime::remote::{Say, WorkingDirectory};
 use tiderace_runtime::runtime::restore::{self, Migration, Request, Scratch, Shape, StoredCheckpoint, Target};
@@ -21,9 +21,6 @@ use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, is_of_tables}
 use super::changes::{self, ALL_OPERATORS, OPERATORS_MAX};
 use super::{Gathered, StartRecord, Volumes, hash_of, newest_snapshot, rank};
 use crate::{first_error, workers_text};
-
-/// The format of checkpoints of releases that had a single worker.
-const RELEASED_FORMAT: u32 = 2;
 
 /// What all workers need to start the run that was prepared.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -134,7 +131,7 @@ impl Found {
             record: self.stored.record().unwrap_or_default().to_owned(),
             started: self.resumed(order),
             reopens_finished: false,
-            format: Some(CHECKPOINT_FORMAT),
+            format: Some(self.stored.format()),
             idle_workers: self.stored.idle_workers(),
         }
     }
@@ -153,11 +150,6 @@ impl Found {
 
     fn restores(&self) -> Vec<String> {
         self.start.as_ref().map(StartRecord::restores).unwrap_or_default()
-    }
-
-    fn format(&self) -> u32 {
-        let has_workers = self.stored.checkpoint().parts.iter().any(|part| part.sinks.is_some());
-        if has_workers { CHECKPOINT_FORMAT } else { RELEASED_FORMAT }
     }
 }
 
@@ -191,7 +183,7 @@ impl Starting<'_> {
     /// Prepares another start of a job's only worker, after its order is done.
     pub fn restart(&self, found: &Found) -> Result<Outcome, Diagnostics> {
         let ranked = Self { rank_min: rank(&found.stored), restores: found.restores(), ..self.clone() };
-        Ok(Outcome { format: Some(found.format()), ..ranked.resume(found, None, StartSource::Checkpoint, None)? })
+        Ok(Outcome { format: Some(found.stored.format()), ..ranked.resume(found, None, StartSource::Checkpoint, None)? })
     }
 
     /// Chooses and prepares the state for all workers.
@@ -211,7 +203,7 @@ impl Starting<'_> {
             newest.as_ref().map(|(found, gathered)| (found, &**gathered)),
             folders.get(1..).unwrap_or_default(),
         )?;
-        Ok(Outcome { format: found.map(Found::format), ..outcome })
+        Ok(Outcome { format: found.map(|found| found.stored.format()), ..outcome })
     }
 
     /// `earlier` has the other folders, the newest first.

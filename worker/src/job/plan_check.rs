@@ -302,7 +302,7 @@ mod tests {
         let check = |sink: &str, spec: serde_json::Value| {
             let sql = format!("{SOURCE}CREATE TABLE o (a INT, p INT) {sink}; INSERT INTO o SELECT a, a FROM t;");
             let checked = check_request(&PlanCheckRequest::new(manifest(&sql, spec)));
-            assert!(checked.valid && checked.checkpoint_format == Some(3), "{checked:?}");
+            assert!(checked.valid && checked.checkpoint_format == Some(4), "{checked:?}");
             (checked.has_checkpoints.unwrap(), checked.warnings.into_iter().map(|one| one.code).collect::<Vec<_>>().join(" "))
         };
         let (print, storage) = ("WITH (connector = 'print')", json!({"storage": {"size": "1Gi"}}));

@@ -672,7 +672,7 @@ mod tests {
         let manifest = serde_json::json!({ "format": FORMAT + 1, "version": 1, "unknown": true });
         fs::write(folder.path().join(manifest_name(1).as_str()), encode(&manifest, Form::Readable).unwrap()).unwrap();
         let refused = newest(folder.path(), &DirectoryStore::open(folder.path()).unwrap()).unwrap_err();
-        assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("format 4"), "{refused}");
+        assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("format 5"), "{refused}");
     }
 
     #[test]

@@ -9,8 +9,9 @@ use super::catalog::CatalogEntry;
 use super::shared_position::SharedPosition;
 
 /// The newest format version, raised when older builds can't read it. Version 2 adds the catalog and stores a group's dependent
-/// records in the group's vnode. Version 3 adds the job's ID, workers, and the publish queue.
-pub(super) const FORMAT: u32 = 3;
+/// records in the group's vnode. Version 3 adds the job's ID, workers, and the publish queue. Version 4 has the same manifest, but
+/// its tables may have dictionaries and packed keys, and its cores any vnodes.
+pub(super) const FORMAT: u32 = 4;
 
 /// The part of a manifest that all formats share.
 #[derive(Deserialize)]
@@ -263,7 +264,7 @@ mod tests {
             let (job, definition, parts) = ("id".to_owned(), fingerprint("SELECT 1"), (0..workers).map(part).collect());
             let checkpoint = Checkpoint { job, definition, run: 2, version: 7, time_us: 5, finished: true, owners, parts };
             let manifest: Manifest = decode(&encode(&Manifest::new(&checkpoint), Form::Readable).unwrap()).unwrap();
-            assert!(manifest.format == 3 && manifest.is_consistent());
+            assert!(manifest.format == 4 && manifest.is_consistent());
             assert_eq!(manifest.checkpoint("of the directory"), checkpoint);
         }
     }
@@ -276,7 +277,7 @@ mod tests {
         let fields: std::collections::BTreeMap<String, serde_json::Value> =
             decode(&encode(&Manifest::new(&checkpoint), Form::Readable).unwrap()).unwrap();
         let released = ["cores", "definition", "finished", "format", "max_parallelism", "pieces", "run", "time_us", "version"];
-        assert!(fields.keys().eq(released) && fields["format"] == 3, "{fields:?}");
+        assert!(fields.keys().eq(released) && fields["format"] == 4, "{fields:?}");
     }
 
     #[test]

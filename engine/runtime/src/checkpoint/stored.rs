@@ -25,6 +25,7 @@ use crate::ids::CoreId;
 pub struct StoredCheckpoint {
     directory: PathBuf,
     checkpoint: Checkpoint,
+    format: u32,
     volumes: Vec<PathBuf>,
     /// The folder whose manifest was read.
     holder: PathBuf,
@@ -75,7 +76,16 @@ impl StoredCheckpoint {
         let record = JobRecord::read(path, checkpoint.run)?.filter(|record| record.definition == checkpoint.definition);
         let has_movable_vnodes = record.as_ref().is_some_and(|record| record.has_movable_vnodes);
         let (directory, record) = (directory.to_owned(), record.map(|record| record.job.to_string()));
-        Ok(Some(Self { directory, checkpoint, volumes, holder: path.clone(), published, record, has_movable_vnodes }))
+        Ok(Some(Self {
+            directory,
+            checkpoint,
+            format: manifest.format,
+            volumes,
+            holder: path.clone(),
+            published,
+            record,
+            has_movable_vnodes,
+        }))
     }
 
     /// Opens one worker's volume by itself. Only the notes and tables of that worker can be read.
@@ -94,6 +104,12 @@ impl StoredCheckpoint {
     #[must_use]
     pub fn version(&self) -> u64 {
         self.checkpoint.version
+    }
+
+    /// The format of its manifest.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        self.format
     }
 
     /// The job's unique ID.

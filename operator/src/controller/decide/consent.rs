@@ -1,9 +1,7 @@
 //! Holds back a change that would lose state or cannot work, while the old workers keep running.
 
 use jiff::SignedDuration;
-use tiderace_crds::admin::v1::{
-    AbsentWorker, CHECKPOINT_FORMAT, OperatorChange, PlanCheckReply, RestoreMode, StateOutcome, StatePolicy,
-};
+use tiderace_crds::admin::v1::{AbsentWorker, OperatorChange, PlanCheckReply, RestoreMode, StateOutcome, StatePolicy};
 use tiderace_crds::v1alpha1::{OrderStage, Plan, UpgradeMode};
 
 use super::order::{UNREPORTED_FORMAT, allows_dropping, awaits_snapshot, has_checkpoint, state_owner, wants_restore};
@@ -113,7 +111,8 @@ impl Pass<'_> {
             self.reported.is_some_and(|reported| reported.started_from.is_some() && reported.checkpoints_completed.is_some())
                 && self.job.spec.has_durable_storage()
                 && !self.returns_to(revision);
-        let format = self.status.state.checkpoint_format.max(will_write.then_some(CHECKPOINT_FORMAT))?;
+        let written = self.status.deployed.as_ref().and_then(|deployed| self.format_read_by(&deployed.image));
+        let format = self.status.state.checkpoint_format.max(written.filter(|_| will_write))?;
         let reads = self.format_read_by(image).filter(|reads| *reads < format)?;
         Some(format!("the job's checkpoint has format {format}, and the image {image} reads only formats up to {reads}"))
     }

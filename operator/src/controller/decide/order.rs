@@ -5,7 +5,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
-use tiderace_crds::admin::v1::{AbsentWorker, CHECKPOINT_FORMAT, RestoreOrder, StartOrder, StateOutcome, StatePolicy};
+use tiderace_crds::admin::v1::{AbsentWorker, RestoreOrder, StartOrder, StateOutcome, StatePolicy};
 use tiderace_crds::v1alpha1::{
     HISTORY_MAX, HistoryEntry, Order, OrderStage, OutcomeKind, RestoreFrom, StreamingJobSpec, StreamingJobStatus, UpgradeMode,
 };
@@ -247,7 +247,7 @@ impl Pass<'_> {
 
     /// Whether `image` is known to ignore orders.
     pub(super) fn ignores_orders(&self, image: &str) -> bool {
-        self.format_read_by(image).is_some_and(|format| format < CHECKPOINT_FORMAT)
+        self.format_read_by(image).is_some_and(|format| format <= UNREPORTED_FORMAT)
     }
 
     /// Makes the operation's order that of the job. Call it when no old pod is left, before `status.deployed` is replaced.

@@ -254,7 +254,7 @@ fn ordinary_changes_keep_the_state_and_repeat_nothing() {
     job.pods.start(0);
     let status = job.await_status(0, |status| status["lastCheckpointVersion"].is_u64());
     assert_says(&status["startedFrom"], "Checkpoint", "resumed from checkpoint");
-    assert_eq!((&status["checkpointFormat"], &status["startedFrom"]["orderId"]), (&json!(3), &json!("change-6")));
+    assert_eq!((&status["checkpointFormat"], &status["startedFrom"]["orderId"]), (&json!(4), &json!("change-6")));
     numbers.make_progress();
     assert_eq!(job.folders().len(), 1);
 }
@@ -606,7 +606,7 @@ fn a_released_volume_is_edited_and_rescaled() {
     job.drain();
     assert_eq!(job.folders(), released);
     let manifests = fs::read_dir(&released[0]).unwrap().map(|entry| entry.unwrap().path());
-    assert!(fs::read_to_string(manifests.filter(|path| is_manifest(path)).max().unwrap()).unwrap().contains("\"format\": 3"));
+    assert!(fs::read_to_string(manifests.filter(|path| is_manifest(path)).max().unwrap()).unwrap().contains("\"format\": 4"));
 }
 
 #[test]
