@@ -63,6 +63,9 @@ pub const POD_NAME_VARIABLE: &str = "TIDERACE_POD_NAME";
 /// Environment variable with the pod's IP address. Set only for a job with several workers.
 pub const POD_IP_VARIABLE: &str = "TIDERACE_POD_IP";
 
+/// Environment variable with the addresses that a job's only worker finds its peers at after a rescale.
+pub const PEERS_VARIABLE: &str = "TIDERACE_PEERS";
+
 /// The name of the worker's node. Standbys are chosen on other nodes.
 pub const NODE_VARIABLE: &str = "TIDERACE_NODE";
 

@@ -27,7 +27,11 @@ const SCHEMA: &str = "CREATE TABLE sums (customer bigint PRIMARY KEY, n bigint, 
 
 /// Starts the job on three workers.
 async fn start(ns: &Namespace, job: Value) -> Result<Job> {
-    let job = Job::apply(ns, &with(with(job, "/replicas", json!(3)), "/snapshots/onDeletion", json!(false))).await?;
+    start_with(ns, job, 3).await
+}
+
+async fn start_with(ns: &Namespace, job: Value, workers: u32) -> Result<Job> {
+    let job = Job::apply(ns, &with(with(job, "/replicas", json!(workers)), "/snapshots/onDeletion", json!(false))).await?;
     settled(&job, "Empty").await?;
     flows(&job, "totals-0").await?;
     Ok(job)
@@ -87,18 +91,18 @@ pub(super) async fn until_copied(job: &Job, witness: &str) -> Result<()> {
     .await
 }
 
-/// Under load and with copies, three workers become four and then two, in the pods that they have. A container that is killed
+/// Under load and with copies, one worker becomes three, four and then two, in the pods that they have. A container that is killed
 /// afterwards comes back as a worker of the new size.
 pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
     let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
     let load = Load::start()?;
-    let job = start(&ns, with(totals("", None), "/storage/copies", json!(2))).await?;
+    let job = start_with(&ns, with(totals("", None), "/storage/copies", json!(2)), 1).await?;
     let processes = async |count: usize| {
         let pods = job.pods().await?;
         let restarts = |pod: &Pod| Some(pod.status.as_ref()?.container_statuses.as_ref()?.first()?.restart_count);
         anyhow::Ok(Vec::from_iter(pods.iter().take(count).map(|pod| (pod.uid(), restarts(pod)))))
     };
-    for (workers, staying) in [(4, 3), (2, 2)] {
+    for (workers, staying) in [(3, 1), (4, 3), (2, 2)] {
         let before = processes(staying).await?;
         cluster.kubectl(&["-n", ns.name(), "scale", "sj", "totals", &format!("--replicas={workers}")]).await?;
         let status = settled(&job, "Checkpoint").await?["status"].clone();

@@ -419,7 +419,7 @@ kind: StatefulSet
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: 5e568e39a36b9971
+    tiderace.dev/rendered: 96f0807508dc757f
     tiderace.dev/revision: orders-0123456789
   labels:
     app.kubernetes.io/component: worker
@@ -487,6 +487,23 @@ spec:
           value: shop
         - name: XDG_CACHE_HOME
           value: /var/lib/tiderace/.cache
+        - name: TIDERACE_PEERS
+          value: orders-{ordinal}.orders-workers.shop.svc:8444
+        - name: TIDERACE_POD_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.name
+        - name: TIDERACE_POD_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.podIP
+        - name: TIDERACE_RESCALE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.annotations['tiderace.dev/rescale']
         - name: A
           value: b
         image: tiderace:1
@@ -576,6 +593,13 @@ spec:
             tiderace.dev/job: orders
         maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: streamingjob
+            tiderace.dev/job: orders
+        maxSkew: 1
+        topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       volumes:
       - name: job

@@ -39,16 +39,38 @@ async fn pods_that_stay_are_kept_with_volumes_and_with_a_bucket() {
         world.server.state().workers.kill("orders-0");
         world.passes(20).await;
         let (pods, failures) = (pod_uids(&world.server), status(&world)["restarts"]["count"].clone());
-        for (replicas, staying) in [(4, 3), (2, 2), (3, 2), (1, 1)] {
+        for (replicas, staying) in [(4, 3), (2, 2), (3, 2), (1, 1), (2, 1)] {
             scale(&mut world, replicas).await;
             assert_eq!(pod_uids(&world.server)[..staying], pods[..staying], "{replicas} workers");
             assert_eq!(worker_claims(&world).len(), replicas);
         }
         assert_eq!(status(&world)["restarts"]["count"], failures, "an old restart is no new failure");
-        // A single worker's template has no peers.
-        scale(&mut world, 2).await;
-        assert_ne!(pod_uids(&world.server)[0], pods[0]);
     }
+}
+
+#[tokio::test]
+async fn a_single_worker_keeps_its_pod_unless_that_cannot_reach_peers() {
+    let mesh = json!({"template": {"spec": {"containers": [{"name": "istio-proxy", "image": "proxy:1"}]}}});
+    for (more, is_kept) in [(json!({}), true), (mesh, false), (json!({"peerPort": 17000}), false)] {
+        let mut world = new_world();
+        world.server.state().workers.rescale_in_place = true;
+        start(&mut world, more).await;
+        world.server.state().workers.kill("orders-0");
+        world.passes(20).await;
+        let (pods, failures) = (pod_uids(&world.server), status(&world)["restarts"]["count"].clone());
+        scale(&mut world, 3).await;
+        assert_eq!((pod_uids(&world.server)[0] == pods[0], &status(&world)["restarts"]["count"]), (is_kept, &failures));
+    }
+}
+
+#[tokio::test]
+async fn a_kept_pod_with_peers_starts_no_spares_from_a_template_without() {
+    let mut world = three_workers(json!({"peerPort": 17000})).await;
+    scale(&mut world, 1).await;
+    world.passes(20).await;
+    let pods = pod_uids(&world.server);
+    scale(&mut world, 2).await;
+    assert_ne!(pod_uids(&world.server)[0], pods[0]);
 }
 
 #[tokio::test]

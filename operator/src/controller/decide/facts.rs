@@ -122,6 +122,8 @@ pub struct PodFacts {
     pub warnings: Vec<Reason>,
     /// Whether a Secret has changed since it started, and the job asks for a restart then.
     pub has_stale_secrets: bool,
+    /// Whether the proxy of a service mesh would take its connections to other workers.
+    pub has_proxy_before_peers: bool,
     /// The node that it is scheduled on.
     pub node: Option<String>,
     /// Why that node counts as lost for good. Looked up only while a survivor hosts its worker from a copy.

@@ -14,7 +14,7 @@ use tiderace_crds::v1alpha1::{MemberStatus, Operation, OrderStage, Restarts};
 use super::{
     MISSING_MS, Pass, PodFacts, REQUEUE_MS, Reason, SetFacts, StateAction, Target, find, is_among, pod_count, wants_restore,
 };
-use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, names};
+use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, can_grow_in_place, names};
 
 /// How long after rows began to flow a rescale waits for the end of the change before it. After that it replaces the pods.
 const PREVIOUS_CHANGE_WAIT: SignedDuration = SignedDuration::from_secs(60);
@@ -40,12 +40,17 @@ impl Pass<'_> {
             !self.hosts.contains_key(&ordinal)
                 && self.reply(ordinal).is_some_and(|reply| reply.can_rescale && reply.state == WorkerState::Running)
         };
-        // The template of a single worker has no peers, so each spare pod would run the whole job.
-        self.has_several()
+        self.has_peers_in_template()
+            && !self.observed.pods.iter().any(|pod| pod.has_proxy_before_peers)
             && self.status.deployed.as_ref().is_some_and(|deployed| deployed.renderer_version == RENDERER_VERSION)
             && self.status.operation.is_none()
             && self.status.outcome.is_none()
             && (0..self.count()).filter(|ordinal| !is_among(absent, *ordinal)).all(can_follow)
+    }
+
+    /// Without them, each spare pod would run the whole job. A pod that was kept may have some although the template has none.
+    fn has_peers_in_template(&self) -> bool {
+        self.has_several() || can_grow_in_place(&self.job.spec)
     }
 
     /// Whether the change that begins now, with `image`, keeps the pods.
@@ -135,7 +140,7 @@ impl Pass<'_> {
     /// Whether the StatefulSet has pods that were added for a rescale.
     pub(super) fn has_spare_pods(&self, set: &SetFacts) -> bool {
         let can_wait = self.status.deployed.as_ref().is_some_and(|deployed| deployed.renderer_version >= IN_PLACE_VERSION);
-        can_wait && self.has_several() && set.replicas > self.count() && self.order_at(OrderStage::Done).is_some()
+        can_wait && self.has_peers_in_template() && set.replicas > self.count() && self.order_at(OrderStage::Done).is_some()
     }
 
     /// Removes the spare pods of a rescale that was taken back, and then their claims, like donors.

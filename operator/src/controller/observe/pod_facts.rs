@@ -16,6 +16,8 @@ const TERMINATING_SECONDS: i64 = 20;
 /// Reasons of warnings that don't explain why a pod doesn't start.
 const HARMLESS: [&str; 7] =
     ["Unhealthy", "ProbeWarning", "BackOff", "Preempted", "Evicted", "TaintManagerEviction", "NodeNotReady"];
+/// The containers that service meshes inject.
+const MESH_PROXIES: [&str; 2] = ["istio-proxy", "linkerd-proxy"];
 /// How many log lines are kept if a container reported no cause.
 const LAST_LINES: usize = 3;
 /// The size limit of a stored termination message.
@@ -46,9 +48,18 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
         address: status.and_then(|s| s.pod_ip.clone()),
         warnings: if is_only_worker_ready(pod) { unready_parts(pod) } else { Vec::new() },
         has_stale_secrets: false,
+        has_proxy_before_peers: has_proxy_before_peers(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         lost_node: None,
     }
+}
+
+/// Only the template of several workers has a port for peers, and keeps it out of the mesh.
+fn has_proxy_before_peers(pod: &Pod) -> bool {
+    let all = || pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let ports = all().filter(|container| container.name == WORKER_CONTAINER).flat_map(|worker| worker.ports.iter().flatten());
+    all().any(|container| MESH_PROXIES.contains(&container.name.as_str()))
+        && !ports.filter_map(|port| port.name.as_deref()).any(|name| name == "peer")
 }
 
 /// The names of the ConfigMaps in a pod's volumes.

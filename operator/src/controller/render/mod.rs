@@ -17,7 +17,7 @@ mod restricted;
 mod serving;
 
 pub use pod::CheckSize;
-pub(crate) use pod::{CHECK_SIZES, amounts_of, has_shared_checkpoints, module_mounts, order_of, workers_of};
+pub(crate) use pod::{CHECK_SIZES, amounts_of, can_grow_in_place, has_shared_checkpoints, module_mounts, order_of, workers_of};
 pub use restricted::beyond_restricted;
 
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub(crate) const CHECKPOINT_MARKER_VERSION: u32 = 3;
 /// The first version whose pods are given a [`StartOrder`].
 pub(crate) const START_ORDER_VERSION: u32 = 4;
 
-/// The first version whose pods of several workers can follow a rescale.
+/// The first version whose pods can follow a rescale.
 pub(crate) const IN_PLACE_VERSION: u32 = 5;
 
 /// Label with the job's name on the pods that copy its snapshots.
@@ -540,13 +540,19 @@ mod tests {
             .stateful_set_for(Scale { renderer_version: 3, ..scale() }, start);
         let text = serde_saphyr::to_string(&third["spec"]["template"]).unwrap();
         assert_eq!(text, include_str!("../../../tests/golden/pod_of_version_3.yaml"));
-        // The next version adds a variable for several workers, and changes nothing else.
+        // The next version adds a variable for several workers, and gives a single one theirs.
         let mut several = full.clone();
         several.replicas = 3;
         let mut fifth = template(plan(&several), 5);
         let variables = fifth["spec"]["containers"][0]["env"].as_array_mut().unwrap();
         assert_eq!(variables.extract_if(.., |variable| variable["name"] == "TIDERACE_RESCALE").count(), 1);
-        assert_eq!((template(plan(&several), 4), template(plan(&full), 4)), (fifth, template(plan(&full), 5)));
+        assert_eq!(template(plan(&several), 4), fifth);
+        let mut single = template(plan(&full), 5);
+        let added = ["TIDERACE_PEERS", "TIDERACE_POD_NAME", "TIDERACE_POD_IP", "TIDERACE_RESCALE"];
+        let variables = single["spec"]["containers"][0]["env"].as_array_mut().unwrap();
+        variables.retain(|variable| !added.iter().any(|name| variable["name"] == *name));
+        single["spec"]["topologySpreadConstraints"].as_array_mut().unwrap().pop();
+        assert_eq!(template(plan(&full), 4), single);
     }
 
     fn named<'a>(list: &'a Value, name: &str) -> &'a Value {

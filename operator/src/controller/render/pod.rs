@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::v1::{RESCALE_VARIABLE, StartOrder};
 use tiderace_crds::admin::{
     ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, NODE_VARIABLE,
-    OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY,
+    OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE, PEER_PORT, PEERS_VARIABLE, POD_IP_VARIABLE, POD_NAME_VARIABLE, PREVIOUS_DIRECTORY,
     PREVIOUS_PLAN_VERSION_VARIABLE, SECRETS_DIRECTORY, START_VARIABLE, TLS_DIRECTORY, WORK_DIRECTORY, ZONE_VARIABLE,
 };
 use tiderace_crds::v1alpha1::StreamingJobSpec;
@@ -155,6 +155,10 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     let mut base = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
     if spec.replicas > 1 || start.order.is_some_and(|order| order.previous_workers > 1) {
         add_peers(&mut base, plan, version);
+    } else if version >= IN_PLACE_VERSION && can_grow_in_place(spec) {
+        // For a rescale. Older images would refuse an argument, but ignore a variable and then don't offer to follow.
+        push(&mut base["spec"]["containers"][0]["env"], json!({"name": PEERS_VARIABLE, "value": peers(plan)}));
+        add_identity(&mut base, plan.job, version);
     }
     if spec.copies() > 1 {
         add_placement(&mut base, plan.job);
@@ -189,6 +193,11 @@ pub(crate) fn amounts_of(spec: &StreamingJobSpec) -> Value {
         amounts["ephemeral-storage"] = json!(size.to_string());
     }
     amounts
+}
+
+/// Whether the pod of a single worker can get peers later. Another `peerPort` needs arguments and named ports.
+pub(crate) fn can_grow_in_place(spec: &StreamingJobSpec) -> bool {
+    spec.has_durable_storage() && spec.peer_port.is_none()
 }
 
 /// Whether `spec.config` puts the checkpoints in an object store.
@@ -248,19 +257,35 @@ fn add_placement(template: &mut Value, job: &str) {
         json!([{"weight": 100, "podAffinityTerm": term}]);
 }
 
-/// Adds what several workers need to find and reach each other.
-fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
-    let peer_port = plan.spec.peer_port.unwrap_or(PEER_PORT);
-    let peers = format!("{}-{{ordinal}}.{}.{}.svc:{peer_port}", plan.job, names::headless_service(plan.job), plan.namespace);
-    let container = &mut template["spec"]["containers"][0];
-    // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
-    container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers]);
-    push(&mut container["env"], field(POD_NAME_VARIABLE, "metadata.name"));
-    push(&mut container["env"], field(POD_IP_VARIABLE, "status.podIP"));
+/// The pattern of the workers' addresses.
+fn peers(plan: &TemplateInput<'_>) -> String {
+    let port = plan.spec.peer_port.unwrap_or(PEER_PORT);
+    format!("{}-{{ordinal}}.{}.{}.svc:{port}", plan.job, names::headless_service(plan.job), plan.namespace)
+}
+
+/// Tells each pod which one it is, and spreads them over the nodes.
+fn add_identity(template: &mut Value, job: &str, version: u32) {
+    let environment = &mut template["spec"]["containers"][0]["env"];
+    push(environment, field(POD_NAME_VARIABLE, "metadata.name"));
+    push(environment, field(POD_IP_VARIABLE, "status.podIP"));
     if version >= IN_PLACE_VERSION {
         // The kubelet reads the annotation anew for each start of the container.
-        push(&mut container["env"], field(RESCALE_VARIABLE, &format!("metadata.annotations['{}']", names::RESCALE_ANNOTATION)));
+        push(environment, field(RESCALE_VARIABLE, &format!("metadata.annotations['{}']", names::RESCALE_ANNOTATION)));
     }
+    let by_host = json!({
+        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": names::selector(job)},
+    });
+    push(&mut template["spec"]["topologySpreadConstraints"], by_host);
+}
+
+/// Adds what several workers need to find and reach each other.
+fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
+    add_identity(template, plan.job, version);
+    let peer_port = plan.spec.peer_port.unwrap_or(PEER_PORT);
+    let container = &mut template["spec"]["containers"][0];
+    // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
+    container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers(plan)]);
     push(&mut container["ports"], json!({"name": "peer", "containerPort": peer_port, "protocol": "TCP"}));
     let mut inbound_ports = format!("{HEALTH_PORT},{ADMIN_PORT},{peer_port}");
     // Workers that are given an order fetch checkpoint files from each other's admin API.
@@ -272,11 +297,6 @@ fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
         push(&mut container["ports"], json!({"name": "transfer", "containerPort": port, "protocol": "TCP"}));
         (inbound_ports, outbound_ports) = (format!("{inbound_ports},{port}"), format!("{peer_port},{port}"));
     }
-    let by_host = json!({
-        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": {"matchLabels": names::selector(plan.job)},
-    });
-    push(&mut template["spec"]["topologySpreadConstraints"], by_host);
     // Peers have their own mTLS, and a proxy would hide a broken connection.
     let annotations = &mut template["metadata"]["annotations"];
     for (inbound, outbound) in [

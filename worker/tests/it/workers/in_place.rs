@@ -80,9 +80,13 @@ fn warm_starts(pods: &Pods, worker: usize) -> usize {
 }
 
 /// Three workers and a spare pod.
-fn start(mut pods: Pods, settings: &str) -> (Pods, JoinJob) {
+fn start(pods: Pods, settings: &str) -> (Pods, JoinJob) {
+    start_with_spares(pods, 1, settings)
+}
+
+fn start_with_spares(mut pods: Pods, spares: usize, settings: &str) -> (Pods, JoinJob) {
     let mut job = JoinJob::new(&pods.root());
-    pods.donors = 1;
+    pods.donors = spares;
     annotate(&mut pods, "");
     pods.set_job(&format!("{settings} {}", job.sql()));
     pods.start_all();
@@ -101,7 +105,7 @@ fn with_volumes(copies: usize) -> (Pods, JoinJob) {
 fn workers_keep_their_processes_and_the_state_in_their_memory() {
     let (mut pods, mut job) = with_volumes(1);
     assert_eq!(pods.get(3, "/readyz").0, 200, "the operator waits for the spare pod");
-    for (workers, staying) in [(4, 3), (2, 2), (3, 2), (1, 0)] {
+    for (workers, staying) in [(4, 3), (2, 2), (3, 2), (1, 0), (2, 0)] {
         let before = Vec::from_iter((0..staying).map(|worker| warm_starts(&pods, worker)));
         rescale(&mut pods, workers);
         for (worker, before) in before.into_iter().enumerate() {
@@ -112,6 +116,23 @@ fn workers_keep_their_processes_and_the_state_in_their_memory() {
     }
     job.await_all_rows();
     pods.terminate_all();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn a_single_worker_grows_in_its_process_and_gets_copies() {
+    let mut pods = Pods::new(3);
+    pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
+    order(&mut pods, json!({"id": "first", "hasVolume": true}));
+    let (mut pods, mut job) = start_with_spares(pods, 2, "");
+    job.await_all_rows();
+    assert!(prefetch(&pods, 3, &json!([])) > 0);
+    rescale(&mut pods, 3);
+    await_copies(&pods, 0);
+    job.make_progress();
+    lose_with_volume(&mut pods, 0);
+    job.make_progress();
+    job.await_all_rows();
     job.assert_output_of_one_process();
 }
 
