@@ -92,9 +92,11 @@ impl<'a> Redistribution<'a> {
     pub(crate) fn deal_point(&mut self, from: &mut Shard, table: TableId) -> Result<()> {
         scan_point(from, table, |from, records| {
             let width = from.point(table, 0).value_width();
-            for (hash, key, value) in records.iter() {
+            for (at, (hash, key, value)) in records.iter().enumerate() {
                 let core = self.owner(hash);
-                self.parts[core].shard.point(table, width).put(hash, key, value);
+                let to = self.parts[core].shard.point(table, width);
+                to.prefetch(&records.keys.hashes[at..]);
+                to.put(hash, key, value);
             }
             self.make_room()
         })

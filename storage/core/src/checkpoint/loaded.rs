@@ -10,6 +10,7 @@ use super::format::{BlockLocation, SectionKind, manifest_name, read_payload};
 use super::restore::Restore;
 use super::{Checkpoint, CheckpointError, Checkpoints, Part, damaged, vnode_of};
 use crate::device::Device;
+use crate::point::PointTable;
 use crate::shard::{Dropped, Shard, ShardOptions, TableId};
 
 /// A shard in memory that nobody uses, and the checkpoint that it holds.
@@ -20,6 +21,8 @@ pub struct LoadedShard {
     dropped: Dropped,
     /// It has only some of the records that its checkpoint counts.
     is_import: bool,
+    /// A replaced vnode has been found to lack keys that were loaded, so the next ones are emptied first.
+    has_lost_keys: bool,
 }
 
 /// How a part of the next checkpoint relates to what is loaded.
@@ -33,7 +36,7 @@ impl LoadedShard {
     /// It holds nothing.
     #[must_use]
     pub fn new(options: ShardOptions) -> Self {
-        Self { shard: Shard::new(options), held: None, dropped: Dropped::default(), is_import: false }
+        Self { shard: Shard::new(options), held: None, dropped: Dropped::default(), is_import: false, has_lost_keys: false }
     }
 
     /// Like [`new`](Self::new), for the copy of an [`ImportWriter`](super::ImportWriter).
@@ -48,7 +51,7 @@ impl LoadedShard {
     #[must_use]
     pub fn rolled_back(mut shard: Shard, checkpoint: Checkpoint) -> Self {
         match shard.roll_back(checkpoint.version(), checkpoint.records()) {
-            Some(dropped) => Self { shard, held: Some(checkpoint), dropped, is_import: false },
+            Some(dropped) => Self { shard, held: Some(checkpoint), dropped, is_import: false, has_lost_keys: false },
             None => Self::new(ShardOptions { budget_bytes: shard.budget_bytes() }),
         }
     }
@@ -68,7 +71,7 @@ impl LoadedShard {
 
     /// Makes it hold `next`, one of `checkpoints`. Also returns the size of the blocks that were needed for that.
     pub fn update(self, checkpoints: &mut Checkpoints<impl Device>, next: &Checkpoint) -> Result<(Self, u64), CheckpointError> {
-        let Self { mut shard, held, dropped, is_import } = self;
+        let Self { mut shard, held, dropped, is_import, mut has_lost_keys } = self;
         let mut held = held.filter(|held| held.vnode_count() == next.vnode_count()).as_ref().map(by_part).unwrap_or_default();
         if dropped.has_ordered {
             held.remove(&Part::Ordered);
@@ -86,14 +89,26 @@ impl LoadedShard {
             checkpoints.restore_some(next, &mut shard, &|_| true, &mut |_, _| true).map(|()| next.block_bytes())?
         } else {
             let reread = read_tables_again(checkpoints, &mut shard, next, &parts, dropped.point)?;
-            remove_outdated(checkpoints, &mut shard, next.vnode_count(), &parts, &replaced)?;
-            reread + add_blocks(checkpoints, &mut shard, next, &parts)?
+            // Emptying a vnode takes a pass over the shard. Overwriting it doesn't, and the count shows if keys are left over.
+            let (emptied, overwritten) =
+                if is_import || has_lost_keys { (&replaced[..], &[][..]) } else { (&[][..], &replaced[..]) };
+            remove_outdated(checkpoints, &mut shard, next.vnode_count(), &parts, emptied)?;
+            let mut added = add_blocks(checkpoints, &mut shard, next, parts.values())?;
+            if !overwritten.is_empty() && shard.records() != next.records() {
+                has_lost_keys = true;
+                shard.retain_tables(true, |_, table| {
+                    remove_vnodes(table, next.vnode_count(), &overwritten.iter().copied().collect());
+                    true
+                });
+                added += add_blocks(checkpoints, &mut shard, next, overwritten.iter().filter_map(|part| parts.get(part)))?;
+            }
+            reread + added
         };
         if shard.records() != next.records() && !is_import {
             let because = format!("found {} records, expected {}", shard.records(), next.records());
             return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
         }
-        Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default(), is_import }, bytes))
+        Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default(), is_import, has_lost_keys }, bytes))
     }
 }
 
@@ -158,23 +173,27 @@ fn remove_outdated(
             return false;
         }
         outdated.extend(replaced);
-        if !outdated.is_empty() {
-            let is_outdated = Vec::from_iter((0..vnode_count).map(|vnode| outdated.contains(&Part::Vnode(vnode))));
-            table.remove_by_hash(|hash| is_outdated[vnode_of(hash, vnode_count) as usize]);
-        }
+        remove_vnodes(table, vnode_count, &outdated);
         true
     });
     Ok(())
 }
 
-fn add_blocks(
+fn remove_vnodes(table: &mut PointTable, vnode_count: u32, vnodes: &HashSet<Part>) {
+    if !vnodes.is_empty() {
+        let is_removed = Vec::from_iter((0..vnode_count).map(|vnode| vnodes.contains(&Part::Vnode(vnode))));
+        table.remove_by_hash(|hash| is_removed[vnode_of(hash, vnode_count) as usize]);
+    }
+}
+
+fn add_blocks<'a>(
     checkpoints: &mut Checkpoints<impl Device>,
     shard: &mut Shard,
     next: &Checkpoint,
-    parts: &BTreeMap<Part, Difference>,
+    parts: impl Iterator<Item = &'a Difference>,
 ) -> Result<u64, CheckpointError> {
     let (mut restore, mut bytes) = (Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true), 0);
-    for blocks in parts.values().map(|of| &of.blocks[of.loaded..]) {
+    for blocks in parts.map(|of| &of.blocks[of.loaded..]) {
         checkpoints.restore_part(blocks, shard, &mut restore)?;
         bytes += size_of_blocks(blocks);
     }

@@ -98,7 +98,9 @@ impl<'m> GroupMover<'m> {
                 let shard = &mut *to.parts[core].shard;
                 self.rewrite(value, *hash, core, from, shard)?;
                 let table = target(core, shard)?;
-                shard.point(table, self.new.record_width()).put(*hash, keys.key(at), &self.record);
+                let groups = shard.point(table, self.new.record_width());
+                groups.prefetch(&keys.hashes[at..]);
+                groups.put(*hash, keys.key(at), &self.record);
             }
             to.make_room()
         })

@@ -220,3 +220,21 @@ fn only_changes_are_read_unless_most_of_a_table_has_changed() {
     assert!(owner.shard.used_bytes() < before_bytes + (256 << 10), "old records are given up");
     assert!(owner.roll_back(false) > whole_bytes / 2);
 }
+
+#[test]
+fn a_merged_vnode_is_overwritten_until_one_has_lost_keys() {
+    let mut owner = Owner::new(TableLayout::default(), 0..3000);
+    let (mut follower, _) = owner.update(LoadedShard::new(OPTIONS));
+    for (removed, has_lost_keys) in [(vec![], false), (vec![7], true)] {
+        let first_block = |owner: &Owner| by_part(&owner.written.last().unwrap().0)[&Part::Vnode(0)][0];
+        let before = first_block(&owner);
+        owner.change(&Change::Remove(0, removed));
+        for _ in 0..4 {
+            (1..FIRST_ORDERED).for_each(|table| owner.change(&Change::Put(table, (0..1000).collect(), 8)));
+            owner.checkpoint(&[]);
+        }
+        assert!(first_block(&owner) != before, "the vnode was merged");
+        follower = owner.update(follower).0;
+        assert_eq!(follower.has_lost_keys, has_lost_keys);
+    }
+}
