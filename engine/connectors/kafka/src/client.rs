@@ -28,6 +28,8 @@ pub const RETRY: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same after an abort, when there is nothing to commit and the next run is waiting.
 const ABORTED_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// With more clients that close in the background, the next waits for the oldest.
+const CLOSING_MAX: usize = 16;
 /// How long the event thread sleeps without an event. It bounds its life if it misses the end of its client.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often a wait checks whether the run was aborted.
@@ -200,8 +202,12 @@ pub struct Client {
     pub consumer: Arc<BaseConsumer<Context>>,
     has_stray: Arc<AtomicBool>,
     /// Dropped after `consumer`.
-    _closed: Closed,
+    closed: Closed,
 }
+
+/// Clients that close in the background, as one with a group takes 100 ms for that. Dropping this waits for them.
+#[derive(Default)]
+pub struct Closing(Mutex<Vec<Closed>>);
 
 /// Waits for the thread, which closes the consumer when nobody else holds it.
 struct Closed {
@@ -210,16 +216,31 @@ struct Closed {
     run: JobRun,
 }
 
+impl Closed {
+    fn is_closed_within(&self, time: Duration) -> bool {
+        // The thread is woken each time, as the renewal of a token may hold the consumer for a moment.
+        wake(&self.wake);
+        lock(&self.done).recv_timeout(time) != Err(RecvTimeoutError::Timeout)
+    }
+}
+
 impl Drop for Closed {
     fn drop(&mut self) {
-        let (since, done) = (Instant::now(), lock(&self.done));
+        let since = Instant::now();
         let timeout = || if self.run.is_aborted() { ABORTED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
-        // The thread is woken each time, as the renewal of a token may hold the consumer for a moment.
-        let is_closed = || {
-            wake(&self.wake);
-            done.recv_timeout(ABORT_CHECK_INTERVAL) != Err(RecvTimeoutError::Timeout)
-        };
-        while !is_closed() && since.elapsed() < timeout() {}
+        while !self.is_closed_within(ABORT_CHECK_INTERVAL) && since.elapsed() < timeout() {}
+    }
+}
+
+impl Closing {
+    pub fn add(&self, client: Arc<Client>) {
+        let Some(Client { consumer, closed, .. }) = Arc::into_inner(client) else { return };
+        drop(consumer);
+        let mut all = lock(&self.0);
+        all.push(closed);
+        all.retain(|closed| !closed.is_closed_within(Duration::ZERO));
+        let oldest = (all.len() > CLOSING_MAX).then(|| all.remove(0));
+        drop((all, oldest));
     }
 }
 
@@ -260,7 +281,7 @@ impl Client {
             drop((own, closing));
         };
         std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?;
-        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { wake: waker, done: Mutex::new(closed), run: run.clone() } }))
+        Ok(Arc::new(Self { consumer, has_stray, closed: Closed { wake: waker, done: Mutex::new(closed), run: run.clone() } }))
     }
 
     pub fn native(&self) -> *mut rdkafka::types::RDKafka {

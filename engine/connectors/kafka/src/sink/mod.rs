@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use arrow::datatypes::SchemaRef;
 
-use crate::client::at_start;
+use crate::client::{Closing, at_start};
 use crate::connect::outbox::Outbox;
 use crate::connect::{
     ACCEPT_LOSS, ChangelogMode, CommitRecovery, ConnectorStatus, CoreInit, HeldPieces, JobRun, KnownTarget, PARTIAL_COMMITS,
@@ -152,6 +152,7 @@ pub struct Session {
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
     held: HeldPieces,
+    closing: Closing,
 }
 
 impl Session {
@@ -234,6 +235,7 @@ impl KafkaSink {
             unsent: 0.into(),
             waits_for: Mutex::default(),
             held: HeldPieces::default(),
+            closing: Closing::default(),
         }))
     }
 

@@ -57,6 +57,12 @@ pub struct Witness {
     clients: [OnceCell<Arc<Client>>; 2],
 }
 
+impl Drop for Witness {
+    fn drop(&mut self) {
+        self.clients.iter_mut().filter_map(OnceCell::take).for_each(|client| self.session.closing.add(client));
+    }
+}
+
 impl Witness {
     pub fn new(session: &Arc<Session>, address: &Address) -> Self {
         Self { session: session.clone(), address: address.clone(), clients: Default::default() }
