@@ -49,6 +49,8 @@ pub(crate) struct Context {
     pub peers: Vec<Peer>,
     /// Notified when a greeting was answered or has failed.
     pub greeted: Notify,
+    /// Notified when a worker's readiness, a lease or the leader has changed.
+    pub seats_may_move: Notify,
     /// Set once it is durable.
     pub group: OnceLock<Group>,
     pub store: OnceLock<Store>,

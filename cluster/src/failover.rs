@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tiderace_protocol::{Command, Log, Presence, Proposal, State};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::greeting::Greeting;
@@ -17,7 +17,8 @@ use crate::health::{Fault, Judge};
 use crate::peer::Peer;
 use crate::{Role, lock};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the leader looks for timeouts.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an assignment may take to commit before it is decided anew.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer time between two polls means that this process was paused, so the silence of its peers proves nothing.
@@ -52,7 +53,8 @@ pub(crate) async fn assign_seats<F: Future>(
     let (own, mut judge) = (context.identity.ordinal, None);
     let (mut awake_since, mut polled) = (Instant::now(), Instant::now());
     loop {
-        sleep(POLL_INTERVAL).await;
+        let pause = if judge.is_some() { POLL_INTERVAL } else { PAUSE_MIN / 4 };
+        let _ = timeout(pause, context.seats_may_move.notified()).await;
         if std::mem::replace(&mut polled, Instant::now()).elapsed() > PAUSE_MIN {
             (awake_since, judge) = (polled, None);
         }
@@ -91,8 +93,10 @@ pub(crate) async fn assign_seats<F: Future>(
         let has_copy = |seat, worker| context.copies.as_ref().is_some_and(|copies| copies.has_copy(seat, worker));
         let next = state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers));
         if let Some(proposal) = next {
-            // The next poll shows whether it was committed.
             let _ = timeout(COMMIT_TIMEOUT, commit(proposal)).await;
+            if context.log.state().leases != state.leases {
+                context.seats_may_move.notify_one();
+            }
         } else if is_cut_off {
             resign().await;
         }

@@ -139,7 +139,7 @@ fn check_outsiders(context: &Context) -> Result<(), Error> {
     let is_better = || if has_quorum() { context.others().all(is_free) } else { is_complete(context, is_present) };
     match context.others().find(|peer| peer.state().is_outsider) {
         Some(peer) if context.failover_timeout.is_some() && is_better() => {
-            Err(Error::StateLost(format!("worker {} is back without this group's Raft log", peer.ordinal)))
+            Err(Error::StateLost(format!("worker {} no longer has this group's Raft log", peer.ordinal)))
         }
         _ => Ok(()),
     }

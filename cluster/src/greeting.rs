@@ -201,6 +201,10 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             if state.silent_since.is_some() {
                 peer.greet.notify_one();
             }
+            // A member gives up the group for what it has heard of the others.
+            if theirs.has_lost_state && state.answer.is_some() {
+                context.others().for_each(|other| other.greet.notify_one());
+            }
             if state.answer.is_none() || known == Some(theirs.process) {
                 (state.answer, state.refusal) = (None, Some(error.clone()));
             }
@@ -278,6 +282,9 @@ fn take_reply(context: &Context, peer: &Peer, reply: Result<Bytes, RequestError>
                 state.last_ready = Instant::now();
             }
             state.is_leaving = answer.greeting.is_leaving;
+            if state.answer.as_ref().is_none_or(|before| before.greeting.readiness != answer.greeting.readiness) {
+                context.seats_may_move.notify_one();
+            }
             if state.answer.replace(answer).is_none() {
                 tracing::info!("worker {ordinal} is reachable");
             }

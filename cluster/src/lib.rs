@@ -40,6 +40,7 @@ pub use failover::Readiness;
 pub use health::{Fault, Health};
 pub use log::ENTRY_BYTES_MAX;
 pub use node::Node;
+pub use raft::{VOTERS_MAX, is_quorum};
 pub use status::{PeerStatus, Role, Status};
 pub use tls::{TlsConfigs, TlsProvider, WORKER_NAME};
 

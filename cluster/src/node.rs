@@ -98,6 +98,7 @@ impl Node {
     pub fn set_readiness(&self, readiness: Readiness) {
         if std::mem::replace(&mut *lock(&self.context.readiness), readiness) != readiness {
             self.context.others().for_each(|peer| peer.greet.notify_one());
+            self.context.seats_may_move.notify_one();
         }
     }
 
@@ -281,6 +282,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         tls: peers.as_ref().map(|peers| peers.tls.clone()),
         peers: addresses.enumerate().map(|(ordinal, address)| Peer::new(ordinal, address.clone())).collect(),
         greeted: Notify::new(),
+        seats_may_move: Notify::new(),
         group: volume.group(&identity).map(OnceLock::from).unwrap_or_default(),
         store: OnceLock::new(),
         raft: OnceLock::new(),

@@ -8,7 +8,7 @@ use tiderace_runtime::runtime::ViewFeed;
 
 use crate::{Run, RunEnd};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Called on the runner's thread, in this order for each run.
 pub trait Events {
@@ -32,9 +32,9 @@ pub trait Events {
         None
     }
 
-    /// Waits after each call of [`Self::running`].
-    fn wait(&mut self) {
-        std::thread::sleep(POLL_INTERVAL);
+    /// Waits after each call of [`Self::running`]. `pause` may return early, when the run ends.
+    fn wait(&mut self, pause: &dyn Fn(Duration)) {
+        pause(POLL_INTERVAL);
     }
 
     /// No more rows flow, but sources and sinks are still open and have their last status.

@@ -35,7 +35,7 @@ pub fn first_error(errors: Diagnostics) -> Diagnostic {
 
 /// `worker 1`, or `workers 1, 2`.
 #[cfg(feature = "cluster")]
-fn workers_text(ordinals: &[usize]) -> String {
+pub fn workers_text(ordinals: &[usize]) -> String {
     let list: Vec<String> = ordinals.iter().map(ToString::to_string).collect();
     format!("{} {}", if list.len() == 1 { "worker" } else { "workers" }, list.join(", "))
 }

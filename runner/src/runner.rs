@@ -31,6 +31,9 @@ pub(crate) trait Membership {
 
     fn must_abort(&self) -> bool;
 
+    /// Waits for `time`, or less if it notices that `is_due` holds.
+    fn pause(&self, time: Duration, is_due: &dyn Fn() -> bool);
+
     /// Waits for the threads of a run.
     fn end_of(&mut self, job: &Job, stop: &StopSignal) -> RunEnd;
 }
@@ -44,6 +47,10 @@ impl Membership for Alone {
 
     fn must_abort(&self) -> bool {
         false
+    }
+
+    fn pause(&self, time: Duration, _is_due: &dyn Fn() -> bool) {
+        std::thread::sleep(time);
     }
 
     fn end_of(&mut self, job: &Job, stop: &StopSignal) -> RunEnd {
@@ -91,10 +98,11 @@ impl<'a> Runner<'a> {
         while !run.job.is_settled() {
             run.opened = run.opened.or_else(|| run.job.is_open().then(Instant::now));
             chosen = chosen.or(events.running(run));
-            if chosen.is_some() || membership.must_abort() {
+            let is_aborted = chosen.is_some() || membership.must_abort();
+            if is_aborted {
                 run.job.abort();
             }
-            events.wait();
+            events.wait(&|time| membership.pause(time, &|| run.job.is_settled() || !is_aborted && membership.must_abort()));
             if self.stop.requested() == Some(Stop::Abandon) {
                 let began = Instant::now();
                 while !run.job.is_finished() && began.elapsed() < ABANDON_TIMEOUT {
@@ -113,14 +121,20 @@ impl<'a> Runner<'a> {
 
 /// The pause before the next run, which grows while runs keep ending early.
 #[derive(Debug, Default)]
-struct Backoff(Duration);
+struct Backoff {
+    /// The runs that have ended since the last stable one, that included.
+    runs: u32,
+}
 
 impl Backoff {
-    /// The pause after a run in which rows flowed for `flowed`. The first one is zero.
+    /// The pause after a run in which rows flowed for `flowed`. The first two are zero: a lease that moves ends the run that has
+    /// just been joined.
     fn after(&mut self, flowed: Duration) -> Duration {
-        let pause = if flowed >= STABLE_RUN { Duration::ZERO } else { self.0 };
-        self.0 = (pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        pause
+        let before = if flowed >= STABLE_RUN { 0 } else { self.runs };
+        self.runs = before.saturating_add(1);
+        before
+            .checked_sub(2)
+            .map_or(Duration::ZERO, |doublings| BACKOFF_MAX.min(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(doublings))))
     }
 }
 
@@ -131,7 +145,8 @@ mod tests {
     #[test]
     fn the_pause_grows_until_a_run_is_stable() {
         let mut backoff = Backoff::default();
-        let pauses = [0, 0, 1, 0, 0, 0, 0, 0, 0, 10, 0].map(|seconds| backoff.after(Duration::from_secs(seconds)).as_millis());
-        assert_eq!(pauses, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000, 0, 100]);
+        let pauses =
+            [0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 10, 0, 0].map(|seconds| backoff.after(Duration::from_secs(seconds)).as_millis());
+        assert_eq!(pauses, [0, 0, 100, 200, 400, 800, 1600, 3200, 5000, 5000, 0, 0, 100]);
     }
 }

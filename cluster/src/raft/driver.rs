@@ -116,6 +116,7 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
         update_status(context, &metrics, is_new && last_leader.is_some());
         if let (true, Some((term, worker))) = (is_new, current) {
             last_leader = current;
+            context.seats_may_move.notify_one();
             if context.identity.workers > 1 {
                 tracing::info!(term, "worker {worker} is the Raft leader");
             }

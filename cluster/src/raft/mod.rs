@@ -20,10 +20,10 @@ pub(crate) use driver::{drain, run};
 pub(crate) use store::Store;
 
 /// The first workers vote; the others are learners.
-pub(crate) const VOTERS_MAX: usize = 5;
+pub const VOTERS_MAX: usize = 5;
 
 /// Whether these of a job's workers include a majority of its voters.
-pub(crate) fn is_quorum(workers: usize, ordinals: impl Iterator<Item = usize>) -> bool {
+pub fn is_quorum(workers: usize, ordinals: impl Iterator<Item = usize>) -> bool {
     let voters = workers.min(VOTERS_MAX);
     ordinals.filter(|ordinal| *ordinal < voters).count() > voters / 2
 }

@@ -14,7 +14,9 @@ use super::message::{self, Listing, Operation, Reply, Request};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a round waits for the remaining workers once it has enough answers.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The pause before another attempt grows with the wait, as rows may wait for the first ones.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Reaches the [`Copies`] of other workers.
 pub trait Transport: fmt::Debug + Send + Sync {
@@ -93,8 +95,8 @@ impl Link<'_> {
         if !self.transport.is_live() {
             return Err(Trouble::Peer(format!("it needs {what}")));
         }
-        self.copies.set_wait(self.seat, Some(what));
-        std::thread::sleep(RETRY_PAUSE);
+        let waited = self.copies.set_wait(self.seat, Some(what));
+        std::thread::sleep((waited / 4).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX));
         self.check()
     }
 

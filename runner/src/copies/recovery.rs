@@ -115,7 +115,10 @@ fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
                 return Ok((Whereabouts::Unattended, records.all(|record| record.start != link.copies.settings.start)));
             }
         };
-        if record.current.contains(&seat) && survey.answers.get(&seat).is_some_and(|standing| standing.position.is_some()) {
+        // A volume that was set back to before its own last claim is outdated, whatever the record says.
+        let position = survey.answers.get(&seat).and_then(|standing| standing.position);
+        let is_whole = position.is_some_and(|(generation, _)| record.holder != seat || generation >= record.generation);
+        if record.current.contains(&seat) && is_whole {
             return Ok((Whereabouts::Home, false));
         }
         if record.holder != seat && survey.answers.get(&record.holder).is_some_and(|standing| standing.is_in_use) {

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use tiderace_cluster::VOTERS_MAX;
 use tiderace_protocol::WORKERS_MAX;
 
 use super::link::{Link, Outcome};
 use super::message::{Operation, Record, Reply, Standing};
-
-/// As in Raft, the first workers vote.
-const VOTERS_MAX: usize = 5;
 
 /// What the workers that have answered know of a seat.
 pub(super) struct Survey {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,8 @@ pub struct Copies {
     seats: Vec<Seat>,
     /// Numbers the files that this process stages anywhere.
     staged: AtomicU64,
-    waits: Mutex<BTreeMap<usize, String>>,
+    /// By seat: what it waits for, and since when it waits.
+    waits: Mutex<BTreeMap<usize, (String, Instant)>>,
     failure: OnceLock<Diagnostic>,
 }
 
@@ -112,7 +113,7 @@ impl Copies {
 
     /// Completes "waiting for".
     pub fn waiting_for(&self) -> Option<String> {
-        lock(&self.waits).values().next().cloned()
+        lock(&self.waits).values().next().map(|(what, _)| what.clone())
     }
 
     /// Set once the volume has failed. The process must then exit.
@@ -187,12 +188,12 @@ impl Copies {
         self.staged.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn set_wait(&self, seat: usize, what: Option<String>) {
+    /// Returns how long the seat has waited.
+    pub(super) fn set_wait(&self, seat: usize, what: Option<String>) -> Duration {
         let mut waits = lock(&self.waits);
-        match what {
-            Some(what) => waits.insert(seat, what),
-            None => waits.remove(&seat),
-        };
+        let since = waits.remove(&seat).map_or_else(Instant::now, |(_, since)| since);
+        waits.extend(what.map(|what| (seat, (what, since))));
+        since.elapsed()
     }
 
     pub(super) fn forget_digests(&self, seat: usize) {

@@ -114,6 +114,16 @@ impl Job {
         self.restart(worker);
     }
 
+    /// Returns what sets the first manifest back, with what the volume knew of it.
+    fn back_up_first_volume(&self) -> impl FnOnce() {
+        let files = [self.file(0, 0, MANIFEST), self.volume(0).join(".copies/worker-0/index.json")];
+        let saved = files.map(|file| (fs::read(&file).unwrap(), file));
+        move || {
+            saved.into_iter().for_each(|(content, file)| fs::write(file, content).unwrap());
+            self.restart(0);
+        }
+    }
+
     fn cut_off(&self, workers: &[usize]) {
         *lock(&self.network.cut_off) = workers.iter().copied().collect();
     }
@@ -356,12 +366,26 @@ fn a_holder_replaces_its_own_damaged_file_from_a_standby() {
 #[test]
 fn a_volume_from_a_backup_catches_up_with_its_standby() {
     let (job, claim) = Job::running(3, 2);
+    let restore = job.back_up_first_volume();
     job.write(0, 0, MANIFEST, b"later");
     copy(&claim, CopyScope::Metadata).unwrap();
     drop(claim);
-    job.write(0, 0, MANIFEST, b"first");
-    job.restart(0);
+    restore();
     let _claim = job.claim(0, 0, false).unwrap();
+    assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"later");
+}
+
+#[test]
+fn a_backup_from_before_the_last_claim_is_brought_up_to_date_before_a_start_reads_it() {
+    let (job, claim) = Job::running(3, 2);
+    let restore = job.back_up_first_volume();
+    drop(claim);
+    let claim = job.run(0, 0).unwrap();
+    job.write(0, 0, MANIFEST, b"later");
+    copy(&claim, CopyScope::Metadata).unwrap();
+    drop(claim);
+    restore();
+    job.recover(0, false).unwrap();
     assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"later");
 }
 

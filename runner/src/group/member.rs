@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
@@ -77,7 +78,7 @@ impl Runner<'_> {
                 let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
                 while !loading.is_finished() {
                     events.idle();
-                    thread::sleep(IDLE_POLL_INTERVAL);
+                    group.pause(IDLE_POLL_INTERVAL, &|| loading.is_finished());
                 }
             }
             // The lease of an absent worker may come at once, and whoever gets it looks for the markers of all others.
@@ -188,7 +189,7 @@ impl<'a> LeaseHolder<'a> {
                 return Ok(lease);
             }
             events.idle();
-            thread::sleep(IDLE_POLL_INTERVAL);
+            group.pause(IDLE_POLL_INTERVAL, &|| group.leases() != self.joined_with);
         }
         Ok(None)
     }
@@ -258,6 +259,10 @@ impl Membership for LeaseHolder<'_> {
 
     fn must_abort(&self) -> bool {
         self.member.group.has_failed() || self.member.group.leases() != self.joined_with
+    }
+
+    fn pause(&self, time: Duration, is_due: &dyn Fn() -> bool) {
+        self.member.group.pause(time, is_due);
     }
 
     /// A failure that failover has caused counts as an interruption.

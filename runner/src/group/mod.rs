@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_base::sync::lock;
-use tiderace_cluster::{Config, CopyStore as _, Node, PeerStatus, Status};
+use tiderace_cluster::{Config, CopyStore as _, Node, PeerStatus, Status, is_quorum};
 use tiderace_protocol::{Outcome, Phase, State, StopReason};
 use tiderace_runtime::runtime::{Job, WarmState};
 
@@ -33,6 +33,8 @@ use crate::{RunEnd, workers_text};
 
 /// How long an exiting worker keeps Raft up, so that its peers have a quorum until they have seen the end of the run.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The shortest pause between two checks of a condition.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(2);
 
 /// With fewer workers, the loss of one leaves no majority.
 pub const WORKERS_MIN: usize = 3;
@@ -67,6 +69,8 @@ pub struct Group {
     /// The checkpoint folders of the lost workers that this process runs.
     volumes: Mutex<BTreeMap<usize, PathBuf>>,
     absent: Absent,
+    /// The last entry of the log that a pause has seen, and since when.
+    seen: Mutex<(u64, Instant)>,
     pub ordinal: usize,
     pub workers: usize,
 }
@@ -115,6 +119,7 @@ impl Group {
             warm: Arc::default(),
             volumes: Mutex::default(),
             absent: Absent::default(),
+            seen: Mutex::new((0, Instant::now())),
             ordinal,
             workers,
         })
@@ -192,6 +197,25 @@ impl Group {
 
     pub fn state(&self) -> Arc<State> {
         self.node().log().state()
+    }
+
+    /// Waits for `time`, or until `is_due` holds. That is checked at each new entry of the log and then ever less often, as most
+    /// things follow an entry closely.
+    fn pause(&self, time: Duration, is_due: &dyn Fn() -> bool) {
+        let (log, began) = (self.node().log(), Instant::now());
+        loop {
+            let (applied, left) = (log.state().applied, time.saturating_sub(began.elapsed()));
+            if left.is_zero() || is_due() {
+                return;
+            }
+            let mut seen = lock(&self.seen);
+            if seen.0 != applied {
+                *seen = (applied, Instant::now());
+            }
+            let quiet = seen.1.elapsed();
+            drop(seen);
+            log.wait(applied, left.min(CHECK_INTERVAL_MIN.max(quiet / 2)));
+        }
     }
 
     /// Whether the node has stopped for good. The run must then be aborted; [`Self::end_of`] has the error.
@@ -295,7 +319,10 @@ impl Group {
         let run = state.run;
         let is_standby =
             |peer: &PeerStatus| peer.reachable && self.copies().is_some_and(|copies| copies.has_copy(self.ordinal, peer.ordinal));
-        let hands_over = self.workers >= WORKERS_MIN && state.allows_takeover() && self.status().peers.iter().any(is_standby);
+        let peers = self.status().peers;
+        // A minority could begin a run with this worker's vote, but neither finish a checkpoint nor drain.
+        let leaves_quorum = is_quorum(self.workers, peers.iter().filter(|peer| peer.reachable).map(|peer| peer.ordinal));
+        let hands_over = leaves_quorum && state.allows_takeover() && peers.iter().any(is_standby);
         if hands_over {
             self.node().hand_over();
         }

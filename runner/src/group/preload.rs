@@ -14,7 +14,7 @@ const REST_FACTOR: u32 = 19;
 
 /// Returns when the sender of `end` is dropped.
 pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>) {
-    let (group, mut loaded, mut rests_until, mut has_run) = (member.group, None, Instant::now(), false);
+    let (group, mut loaded, mut rests_until, mut has_run) = (member.group, (0, 0, Vec::new()), Instant::now(), false);
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // A claim changes the record after the lease, so in this order a worker that is being taken over is in one of the two.
         let mut followed = Vec::from_iter((0..group.workers).filter(|worker| group.has_copy_of(*worker)));
@@ -22,11 +22,13 @@ pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>)
         followed.retain(|worker| !running.contains(worker));
         group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
         let (state, began) = (group.state(), Instant::now());
-        // Until then, it is unknown how much memory this worker's own state needs.
-        has_run |= state.started_us.is_some() && !running.is_empty();
-        let wanted = Some((state.complete, state.run, followed.clone()));
+        // Until then, it is unknown how much memory this worker's own state needs, and the copies may be those before a rescale.
+        has_run |= state.started_us.is_some() && state.has_checkpointed && !running.is_empty();
+        let wanted = (state.complete, state.run, followed.clone());
+        let is_new = followed.iter().any(|worker| !loaded.2.contains(worker));
         // While no rows flow, a takeover may be near.
-        if has_run && wanted != loaded && (began >= rests_until || state.started_us.is_none() || state.stop.is_some()) {
+        let is_urgent = is_new || state.started_us.is_none() || state.stop.is_some();
+        if has_run && wanted != loaded && (began >= rests_until || is_urgent) {
             followed.into_iter().for_each(|worker| load(member, options, worker));
             (loaded, rests_until) = (wanted, Instant::now() + began.elapsed() * REST_FACTOR);
         }

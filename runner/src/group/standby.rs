@@ -52,7 +52,8 @@ pub(super) fn spawn<'s>(
             {
                 group.pause_takeovers(&error);
             }
-            thread::sleep(IDLE_POLL_INTERVAL);
+            let before = group.leases();
+            group.pause(IDLE_POLL_INTERVAL, &|| group.leases() != before);
         }
     };
     if let Err(error) =

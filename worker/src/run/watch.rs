@@ -118,10 +118,10 @@ impl tiderace_runner::Events for Watch<'_, '_> {
         None
     }
 
-    fn wait(&mut self) {
+    fn wait(&mut self, pause: &dyn Fn(Duration)) {
         let Terminal { console, signals, stop, .. } = self.terminal;
-        let pause = if stop.is_requested() || self.moved.1.elapsed() < IDLE_AFTER { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
-        match signals.map_or(Err(RecvTimeoutError::Disconnected), |signals| signals.recv_timeout(pause)) {
+        let time = if stop.is_requested() || self.moved.1.elapsed() < IDLE_AFTER { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+        match signals.map_or(Err(RecvTimeoutError::Disconnected), |signals| signals.recv_timeout(time)) {
             Ok(_) if !stop.is_requested() => self.drain("stopping: draining rows to the sinks (press Ctrl-C again to abort)"),
             Ok(signal) => {
                 (self.shown, self.aborted_by) = (None, Some(signal));
@@ -129,7 +129,7 @@ impl tiderace_runner::Events for Watch<'_, '_> {
                 stop.request(Stop::Abandon);
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(pause),
+            Err(RecvTimeoutError::Disconnected) => pause(time),
         }
     }
 

@@ -17,6 +17,8 @@ use crate::job::planning::first_error;
 
 /// In the scratch folder: what the other workers have sent.
 pub(super) const RECEIVED_FOLDER: &str = "received";
+/// How often a worker's files are fetched if they change meanwhile.
+const RECEIVE_ATTEMPTS_MAX: usize = 10;
 
 /// What a worker needs to plan the change of the state as worker 0 has.
 #[derive(Debug)]
@@ -62,7 +64,7 @@ impl Transfer {
             (self.start_client(worker)?, routes::volume(folder), Selection::Rewritten(step, self.ordinal));
         let what = format!("the state from worker {worker}");
         let mut listing: Listing = watcher.retry(&what, || client.post(&root, &selection))?;
-        loop {
+        for _ in 0..RECEIVE_ATTEMPTS_MAX {
             files::remove(to)?;
             let fetched = client.download(&root, &listing, to, &what, watcher);
             let before = std::mem::replace(&mut listing, watcher.retry(&what, || client.post(&root, &selection))?);
@@ -70,6 +72,8 @@ impl Transfer {
                 return fetched.map(|()| step.output(to, self.ordinal));
             }
         }
+        Err(Diagnostic::new(Code::RunInterrupted, format!("cannot fetch {what}, which keeps making it anew"))
+            .hint("see in that worker's log why it restarts; the start goes on when this worker is restarted"))
     }
 
     /// Links the stored tables that are on this volume, and fetches those of donors.

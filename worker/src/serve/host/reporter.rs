@@ -13,7 +13,7 @@ use tracing::Span;
 use tracing::field::Empty;
 use tracing::span::EnteredSpan;
 
-use super::{Host, POLL_INTERVAL, lock, now_ms};
+use super::{Host, lock, now_ms};
 use crate::job::connectors::{self, Waits, gist};
 use crate::job::counters::without_state;
 use crate::job::{machine, pod_memory};
@@ -192,10 +192,6 @@ impl Events for Reporter<'_> {
         let for_memory =
             || pod_memory::filled_by_state(&job.progress().cores, machine::memory_held_bytes()?, self.run.available_bytes?);
         (!host.is_asked_to_stop()).then(for_secrets).flatten().or_else(|| for_memory().map(RunEnd::Failed))
-    }
-
-    fn wait(&mut self) {
-        std::thread::sleep(POLL_INTERVAL);
     }
 
     fn settled(&mut self, run: &Run) {
