@@ -471,6 +471,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "HOST", value_parser = host, conflicts_with_all = SET_BY_GOSSIP)]
     pub join: Option<String>,
 
+    /// On a plain machine: the other workers share the vnodes of one that is gone for this long, and edit the job without it
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    pub share_delay: Duration,
+
     /// Only serve /v1/plan:check; do not run a job
     #[arg(long)]
     pub planner: bool,
@@ -548,7 +552,7 @@ pub(crate) struct ServeArgs {
     pub workers: u16,
 
     /// Addresses of all workers: a HOST:PORT pattern containing {ordinal}, or a comma-separated list
-    #[arg(long, value_name = "ADDRESSES")]
+    #[arg(long, value_name = "ADDRESSES", env = admin::PEERS_VARIABLE, hide_env = true)]
     pub peers: Option<String>,
 
     /// Index of this worker, starting at 0 [default: the number at the end of --pod-name]

@@ -88,7 +88,7 @@ pub(super) async fn serve(
     }
     let end = match (host, file, transfer) {
         (Some(host), Some(file), Some(transfer)) => {
-            if let Some(machines) = process.machines.take() {
+            if let Some(machines) = process.machines.clone() {
                 tokio::spawn(machines.follow(host.clone(), transfer.clone()));
             }
             let (shared, flags) = (host.clone(), arguments.clone());
@@ -113,7 +113,8 @@ pub(super) async fn serve(
 fn new_host(process: &Process, arguments: &ServeArgs, job: &str) -> Arc<Host> {
     let host = Host::new(job, arguments.deploy_epoch).with_uid(start::uid(arguments));
     let host = host.with_termination_log(arguments.termination_log.clone()).with_hidden(process.hidden.clone());
-    Arc::new(if peers::can_rescale(arguments) { host.with_rescales(process.warm.clone()) } else { host })
+    let has_more_epochs = peers::can_rescale(arguments) || process.machines.is_some();
+    Arc::new(if has_more_epochs { host.with_rescales(process.warm.clone()) } else { host })
 }
 
 fn local(listener: &TcpListener) -> String {
@@ -159,7 +160,7 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
 /// Stops the job after a signal.
 async fn drain(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) -> Exit {
     let mut state = host.follow();
-    let is_over = |state: &WorkerState| matches!(state, WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed);
+    let is_over = |state: &WorkerState| host::has_ended(*state);
     let grace = Duration::from_secs(arguments.drain_seconds);
     let span = tracing::info_span!("drain", job = host.job(), epoch = host.epoch(), outcome = tracing::field::Empty);
     tracing::info!(parent: &span, seconds = grace.as_secs(), "received a signal; draining");
@@ -199,7 +200,7 @@ fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership:
         Err(problems) => host.fail(&problems),
     }
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
-    if !peers::can_rescale(arguments) {
+    if host.rescale.is_none() {
         host.warm.clear();
     }
     if host.threads.pause(PURGE_DELAY) {

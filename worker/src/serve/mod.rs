@@ -82,7 +82,7 @@ struct Process {
     certificates: Option<Arc<Certificates>>,
     hidden: Hidden,
     signals: Signals,
-    /// On plain machines, until the epoch takes it.
+    /// Set on plain machines.
     machines: Option<Machines>,
     requests: Requests,
     warm: Arc<WarmState>,

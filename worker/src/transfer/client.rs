@@ -46,6 +46,8 @@ pub(crate) struct Server {
     pub advertised: Arc<Mutex<Option<IpAddr>>>,
     pub headers: HeaderMap,
     pub tls_directory: PathBuf,
+    /// For each request.
+    pub timeout: Duration,
 }
 
 impl Server {
@@ -68,6 +70,7 @@ impl Server {
             advertised,
             headers,
             tls_directory,
+            timeout: REQUEST_TIMEOUT,
         }
     }
 
@@ -83,7 +86,7 @@ impl Server {
                 format!("{host}:{}", self.port).to_socket_addrs().map_err(|_| format!("cannot resolve {host}"))?.collect()
             }
         };
-        let builder = http::builder_with(tls, REQUEST_TIMEOUT).resolve_to_addrs(&self.name, &addresses).no_proxy();
+        let builder = http::builder_with(tls, self.timeout).resolve_to_addrs(&self.name, &addresses).no_proxy();
         builder.default_headers(self.headers.clone()).connect_timeout(CONNECT_TIMEOUT).build().map_err(http::cause)
     }
 }

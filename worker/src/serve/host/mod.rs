@@ -38,7 +38,7 @@ use super::volume::fence::{Fence, Stale};
 use crate::job::connectors::gist;
 use crate::job::slots::Slots;
 
-/// How often a job is polled.
+/// How often a job that is being cancelled is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a cancelled job to end before dropping its slots.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -179,6 +179,11 @@ struct Facts {
 pub(crate) fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Whether a job in this state has stopped, finished or failed.
+pub(super) fn has_ended(state: WorkerState) -> bool {
+    matches!(state, WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed)
 }
 
 impl Host {
@@ -401,7 +406,7 @@ impl Host {
 
     /// Whether the job has stopped, finished or failed.
     pub fn has_ended(&self) -> bool {
-        matches!(self.state(), WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed)
+        has_ended(self.state())
     }
 
     /// Subscribes to changes of the job's state.

@@ -2,6 +2,7 @@
 //! `docs/design/machines.md` has the reasons.
 
 mod gossip;
+mod missed;
 mod roster;
 
 use std::path::Path;
@@ -10,17 +11,19 @@ use std::time::Duration;
 
 use axum::Router;
 use serde_json::Value;
-use tiderace_crds::admin::PEER_PORT;
-use tiderace_crds::admin::v1::{StartOrder, StatePolicy};
+use tiderace_crds::admin::v1::{AbsentWorker, RescaleRequest, StartOrder, StatePolicy};
+use tiderace_crds::admin::{PEER_PORT, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::Manifest;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::sync::lock;
 use tiderace_runner::group::build;
 use tiderace_runner::order::hash_of;
+use tiderace_runner::workers_text;
 use tokio::sync::watch;
 
 use self::gossip::{Gossip, View};
-use super::host::Host;
+use self::roster::{Agreement, Checkpointed, Own};
+use super::host::{Host, has_ended};
 use super::http::answer;
 use super::http::listener::{self, Limits};
 use super::http::tls::Certificates;
@@ -34,11 +37,15 @@ use crate::transfer::Transfer;
 const OPERATOR_FIELDS: [&str; 4] = ["activeDeadlineSeconds", "autoscale", "restoreFrom", "snapshots"];
 /// How often the addresses are passed on, as the Raft node may have been replaced.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a worker waits for the last checkpoint of a start that another replaces.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This worker among the others, once they agree.
+#[derive(Clone)]
 pub(super) struct Machines {
     gossip: Arc<Gossip>,
-    epoch: u64,
+    /// What the manifest and the flags ask of a start.
+    order: StartOrder,
     peer_port: u16,
 }
 
@@ -54,11 +61,12 @@ impl Machines {
         let host =
             arguments.address.clone().ok_or_else(|| missing("address").hint("name the host at which the others reach it"))?;
         let ordinal = arguments.ordinal.ok_or_else(|| missing("ordinal").hint("number the workers from 0"))?;
-        let mut order = order_of(arguments, file)?;
+        let order = order_of(arguments, file)?;
         certificates.for_peers()?;
         let definition = hash_of(&[&build(), &file.source.text, &file.sql, arguments.start_order.as_deref().unwrap_or_default()]);
         let port = listener::bind(arguments.listen_address, arguments.admin_port).await?;
-        let gossip = Gossip::start(arguments, &host, ordinal.into(), file.replicas, definition.clone())?;
+        let own = Own { ordinal: ordinal.into(), workers: file.replicas, host, definition, restores: order.restore.is_some() };
+        let gossip = Gossip::start(arguments, own)?;
         let (over, shutdown) = watch::channel(false);
         let router = answer::finished(gossip.routes(), Requests::default());
         let wait = async {
@@ -71,16 +79,30 @@ impl Machines {
         };
         let ((), agreed) =
             tokio::join!(listener::serve(port, Some(certificates.clone()), router, Limits::default(), shutdown), wait);
-        let Some((epoch, hosts)) = agreed.transpose()? else { return Ok(None) };
+        let Some((agreement, hosts)) = agreed.transpose()? else { return Ok(None) };
 
-        let peer_port = arguments.peer_port.unwrap_or(PEER_PORT);
-        (order.id, order.previous_workers, order.has_volume) =
-            (hash_of(&[&definition, &epoch.to_string()]), hosts.len() as u32, true);
-        order.expects_state = lock(&gossip.roster).has_checkpointed && order.state == StatePolicy::Keep;
+        let this = Self { gossip, order, peer_port: arguments.peer_port.unwrap_or(PEER_PORT) };
+        let RescaleRequest { epoch, workers, order, .. } = this.request(&agreement, &hosts);
         arguments.start_order = Some(serde_json::to_string(&order).map_err(Diagnostic::internal)?);
-        (arguments.workers, arguments.deploy_epoch) = (file.replicas as u16, epoch);
-        arguments.peers = Some(addresses(&hosts, peer_port).join(","));
-        Ok(Some(Self { gossip, epoch, peer_port }))
+        (arguments.workers, arguments.deploy_epoch) = (workers as u16, epoch);
+        arguments.peers = Some(addresses(&hosts, this.peer_port).join(","));
+        Ok(Some(this))
+    }
+
+    /// What the operator would ask for.
+    fn request(&self, agreement: &Agreement, hosts: &[String]) -> RescaleRequest {
+        let Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance } = agreement;
+        let mut order = if *is_rebalance { StartOrder::new("", StatePolicy::Keep) } else { self.order.clone() };
+        (order.id, order.previous_workers, order.has_volume) =
+            (hash_of(&[definition, &ordered_in.to_string()]), hosts.len() as u32, true);
+        order.expects_state = lock(&self.gossip.roster).checkpointed.is_some() && order.state == StatePolicy::Keep;
+        // The next worker is its usual standby.
+        let with_host = |worker: &usize| {
+            let host = (1..*workers).map(|step| (worker + step) % workers).find(|next| !absent.contains(next))?;
+            Some(AbsentWorker::new(*worker as u32, host as u32))
+        };
+        order.absent = absent.iter().filter_map(with_host).collect();
+        RescaleRequest::new(*epoch, *workers as u32, order)
     }
 
     /// Whether the flags ask for this. If so, replaces a default that suits only a pod.
@@ -97,38 +119,56 @@ impl Machines {
         self.gossip.routes()
     }
 
-    /// Follows workers that move to other hosts, until this one is no longer part of the job.
+    /// Follows workers that move to other hosts, until the workers agree on another start.
     pub async fn follow(self, host: Arc<Host>, transfer: Arc<Transfer>) {
-        let mut has_checkpointed = false;
+        let mut views = self.gossip.view.subscribe();
         let error = loop {
-            let view = self.gossip.view.borrow().clone();
+            *lock(&self.gossip.state) = host.state();
+            let view = views.borrow_and_update().clone();
             match view {
-                View::Agreed { epoch, hosts } if epoch == self.epoch => {
-                    if !has_checkpointed && host.status().last_checkpoint_version.is_some() {
-                        (has_checkpointed, lock(&self.gossip.roster).has_checkpointed) = (true, true);
+                View::Agreed(Agreement { epoch, workers, .. }, hosts) if epoch == host.epoch() => {
+                    let status = host.status();
+                    if status.last_checkpoint_version.is_some() && status.started_from.is_some_and(|from| from.is_committed) {
+                        let has_failover = host.group().is_some_and(|group| group.has_failover());
+                        let has_finished = status.state == WorkerState::Finished;
+                        let newest = &mut lock(&self.gossip.roster).checkpointed;
+                        *newest = Some(Checkpointed { epoch, workers, has_failover, has_finished }).max(*newest);
                     }
                     transfer.set_hosts(&hosts);
                     host.group().into_iter().for_each(|group| group.set_addresses(&addresses(&hosts, self.peer_port)));
                 }
+                View::Agreed(agreement, hosts) => return move_on(&host, self.request(&agreement, &hosts)).await,
                 View::Failed(error) => break error,
-                View::Agreed { .. } | View::Waiting(_) => {
+                View::Waiting(_) => {
                     break Diagnostic::new(Code::PeerMismatch, "the other workers have agreed on a later start of the job")
                         .hint("start this worker again, with their job file and program");
                 }
             }
-            tokio::time::sleep(REFRESH_INTERVAL).await;
+            let _unchanged = tokio::time::timeout(REFRESH_INTERVAL, views.changed()).await;
         };
         host.fail(&[plan_check::problem(&error, None)]);
     }
 }
 
-/// Returns the deploy epoch and the hosts.
-async fn await_agreement(mut views: watch::Receiver<View>) -> Result<(u64, Vec<String>)> {
+/// Stops the job at a checkpoint, and has this process begin the next epoch.
+async fn move_on(host: &Host, next: RescaleRequest) {
+    match &Vec::from_iter(next.order.absent.iter().map(|absent| absent.ordinal as usize))[..] {
+        [] => tracing::info!("the workers have agreed on a start in which all get equal shares of the vnodes"),
+        absent => tracing::warn!("the other workers share the vnodes of {}", workers_text(absent)),
+    }
+    host.stop(Some(&format!("epoch-{}", next.epoch)), StopMode::Drain);
+    // After the timeout, the checkpoint before counts.
+    let _late = tokio::time::timeout(STOP_TIMEOUT, host.follow().wait_for(|state| has_ended(*state))).await.map(drop);
+    host.rescale.iter().for_each(|rescale| drop(rescale.send_replace(Some(next.clone()))));
+}
+
+/// Returns the start and the hosts.
+async fn await_agreement(mut views: watch::Receiver<View>) -> Result<(Agreement, Vec<String>)> {
     loop {
         let view = views.borrow_and_update().clone();
         match view {
             View::Waiting(what) => tracing::info!("waiting for {what}"),
-            View::Agreed { epoch, hosts } => return Ok((epoch, hosts)),
+            View::Agreed(agreement, hosts) => return Ok((agreement, hosts)),
             View::Failed(error) => return Err(error),
         }
         views.changed().await.map_err(Diagnostic::internal)?;

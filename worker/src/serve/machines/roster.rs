@@ -1,10 +1,14 @@
-//! What the workers of a job on plain machines tell each other: who runs where, and which start they have agreed on. Two rosters
-//! merge to the same in any order.
+//! What the workers of a job on plain machines tell each other: who runs where, who is missed, and which start they have agreed on.
+//! Two rosters merge to the same in any order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tiderace_cluster::is_quorum;
 use tiderace_protocol::WORKERS_MAX;
+
+/// An epoch is a multiple of this plus the ordinal of the worker that has proposed it, so that no two starts have the same.
+const EPOCH_STEP: u64 = 100;
 
 /// One worker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -14,13 +18,42 @@ pub(super) struct Member {
     pub host: String,
     /// The hash of its job and its program.
     pub definition: String,
+    /// The workers that it has not reached for a long time.
+    pub missed: BTreeSet<usize>,
 }
 
-/// A start of the job. Worker 0 makes a new one whenever all workers have another definition.
+/// A start of the job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Agreement {
     pub epoch: u64,
     pub definition: String,
+    pub workers: usize,
+    /// The workers that it doesn't wait for, and that get no vnodes.
+    pub absent: BTreeSet<usize>,
+    /// The epoch in which its start order was first given.
+    pub ordered_in: u64,
+    /// The order only moves vnodes.
+    pub is_rebalance: bool,
+}
+
+/// The newest start that has had a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Checkpointed {
+    pub epoch: u64,
+    pub workers: usize,
+    pub has_failover: bool,
+    pub has_finished: bool,
+}
+
+/// What one worker was started with.
+#[derive(Clone, Debug)]
+pub(super) struct Own {
+    pub ordinal: usize,
+    pub workers: usize,
+    pub host: String,
+    pub definition: String,
+    /// It is to start from a savepoint, which needs all workers.
+    pub restores: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +61,8 @@ pub(super) struct Roster {
     /// By ordinal. Those that a rescale has removed stay, as their volumes may be needed.
     pub members: BTreeMap<usize, Member>,
     pub agreement: Option<Agreement>,
-    /// Some start has had a checkpoint, so a later one must not begin empty unasked.
-    pub has_checkpointed: bool,
+    /// Once it is set, no start may begin empty unasked.
+    pub checkpointed: Option<Checkpointed>,
 }
 
 impl Roster {
@@ -40,35 +73,84 @@ impl Roster {
             }
         }
         self.agreement = self.agreement.take().max(other.agreement);
-        self.has_checkpointed |= other.has_checkpointed;
+        self.checkpointed = self.checkpointed.max(other.checkpointed);
     }
 
     /// Replaces what is known of a worker, unless it is current.
-    pub fn announce(&mut self, ordinal: usize, host: &str, definition: &str) {
-        let known = self.members.get(&ordinal);
-        if known.is_none_or(|known| known.host != host || known.definition != definition) {
-            let version = known.map_or(1, |known| known.version.saturating_add(1));
-            self.members.insert(ordinal, Member { version, host: host.to_owned(), definition: definition.to_owned() });
+    pub fn announce(&mut self, own: &Own, missed: BTreeSet<usize>) {
+        let known = self.members.get(&own.ordinal);
+        let version = known.map_or(0, |known| known.version);
+        let member = Member { version, host: own.host.clone(), definition: own.definition.clone(), missed };
+        if known != Some(&member) {
+            self.members.insert(own.ordinal, Member { version: version.saturating_add(1), ..member });
         }
     }
 
-    /// The deploy epoch in which worker `ordinal` of `workers` may run `definition`, or else what it waits for.
-    pub fn agree(&mut self, ordinal: usize, workers: usize, definition: &str) -> Result<u64, String> {
-        if let Some(unknown) = (0..workers.max(ordinal)).find(|worker| !self.members.contains_key(worker)) {
+    /// The start in which a worker may run its job, or else what it waits for. The first worker that isn't absent proposes one when
+    /// all others have its job, and, if it `may_rebalance`, when other workers are absent than before.
+    pub fn agree(&mut self, own: &Own, may_rebalance: bool) -> Result<Agreement, String> {
+        if let Some(unknown) = (0..own.workers.max(own.ordinal)).find(|worker| !self.members.contains_key(worker)) {
             return Err(format!("worker {unknown} to join"));
         }
-        if let Some(agreement) = self.agreement.as_ref().filter(|agreement| agreement.definition == definition) {
-            return Ok(agreement.epoch);
-        }
-        if let Some((other, member)) = self.members.range(..workers).find(|(_, member)| member.definition != definition) {
-            return Err(format!("worker {other} at {} to be started with the same job file and program", member.host));
-        }
-        if ordinal > 0 {
-            return Err("worker 0 to start the job".to_owned());
-        }
-        let epoch = self.agreement.as_ref().map_or(1, |agreement| agreement.epoch.saturating_add(1));
-        self.agreement = Some(Agreement { epoch, definition: definition.to_owned() });
-        Ok(epoch)
+        let current = self.agreement.clone().filter(|agreement| agreement.definition == own.definition);
+        let is_committed = |order: &Agreement| self.checkpointed.is_some_and(|newest| newest.epoch >= order.ordered_in);
+        let is_done = |order: &Agreement| order.is_rebalance || is_committed(order);
+        let may_leave_out = self.has_failover(own.workers) && (!own.restores || current.as_ref().is_some_and(is_done));
+        let absent = self.absent(own.workers, current.as_ref()).filter(|_| may_leave_out);
+        let absent = absent.or_else(|| Some(current.as_ref()?.absent.clone())).unwrap_or_default();
+        let present = || self.members.range(..own.workers).filter(|(worker, _)| !absent.contains(worker));
+        let first = present().next().map_or(0, |(worker, _)| *worker);
+        let was_left_out = self.agreement.as_ref().is_some_and(|agreement| agreement.absent.contains(&own.ordinal));
+        let awaited = match present().find(|(_, member)| member.definition != own.definition) {
+            Some((other, Member { host, .. })) if was_left_out => {
+                Some(format!("a restart with the job file and program of worker {other} at {host}, which has gone on without it"))
+            }
+            Some((other, Member { host, .. })) => {
+                let or_else = match (may_leave_out, own.restores) {
+                    (true, _) => ", or to stay away",
+                    (false, true) => ", as a start order with `restore` needs all workers",
+                    (false, false) => "",
+                };
+                Some(format!("worker {other} at {host} to be started with the same job file and program{or_else}"))
+            }
+            None => (first != own.ordinal).then(|| format!("worker {first} to start the job")),
+        };
+        let has_finished =
+            |current: &Agreement| self.checkpointed.is_some_and(|newest| newest.has_finished) && is_committed(current);
+        let may_rebalance = may_rebalance && !current.as_ref().is_some_and(has_finished);
+        // An order that is repeated may turn out to have had a checkpoint, and then moves nothing.
+        let is_balanced =
+            |current: &Agreement| current.absent == absent && (current.ordered_in == current.epoch || !is_committed(current));
+        let step = self.agreement.as_ref().map_or(0, |agreement| agreement.epoch / EPOCH_STEP) + 1;
+        let epoch = step.saturating_mul(EPOCH_STEP).saturating_add(own.ordinal as u64);
+        let (ordered_in, is_rebalance) = match (current, awaited) {
+            (Some(current), awaited) if awaited.is_some() || is_balanced(&current) || !may_rebalance => return Ok(current),
+            (Some(current), _) if is_done(&current) => (epoch, true),
+            // What it was to do with the state is still to be done.
+            (Some(current), _) => (current.ordered_in, false),
+            (None, Some(awaited)) => return Err(awaited),
+            (None, None) => (epoch, false),
+        };
+        let (definition, workers) = (own.definition.clone(), own.workers);
+        Ok(self.agreement.insert(Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance }).clone())
+    }
+
+    /// Whether the others can get at a worker's state. A change of their number must be recorded on all volumes.
+    fn has_failover(&self, workers: usize) -> bool {
+        self.checkpointed.is_some_and(|newest| newest.has_failover && newest.workers == workers)
+            && self.agreement.as_ref().is_some_and(|agreement| agreement.workers == workers)
+    }
+
+    /// The workers that most others miss, and the absent ones that have yet to get the job. `None` unless the rest can run it.
+    fn absent(&self, workers: usize, current: Option<&Agreement>) -> Option<BTreeSet<usize>> {
+        let members = || self.members.range(..workers);
+        let is_absent = |(worker, member): &(&usize, &Member)| {
+            2 * members().filter(|(_, other)| other.missed.contains(worker)).count() > workers
+                || current.is_some_and(|current| current.absent.contains(worker) && member.definition != current.definition)
+        };
+        let absent = BTreeSet::from_iter(members().filter(is_absent).map(|(worker, _)| *worker));
+        let rest = (0..workers).filter(|worker| !absent.contains(worker));
+        (2 * absent.len() < workers && is_quorum(workers, rest)).then_some(absent)
     }
 
     /// By ordinal: the hosts of the workers, and of former ones until one has passed its host on.
@@ -85,42 +167,129 @@ impl Roster {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// Each worker talks only to the one before it. Returns what each may do afterwards.
+    /// A worker that is down.
+    const DOWN: &str = "";
+
+    fn own(ordinal: usize, workers: usize, definition: &str) -> Own {
+        Own { ordinal, workers, host: format!("host-{ordinal}"), definition: definition.to_owned(), restores: false }
+    }
+
+    /// Each worker that is up talks to the one before it, and misses those that are down. Returns what each may do afterwards.
     fn start(rosters: &mut [Roster], definitions: &[&str]) -> Vec<Result<u64, String>> {
-        let workers = rosters.len();
-        (0..workers).for_each(|at| rosters[at].announce(at, &format!("host-{at}"), definitions[at]));
+        let (up, down): (Vec<_>, Vec<_>) = (0..definitions.len()).partition(|at| definitions[*at] != DOWN);
+        let own = |at: usize| own(at, definitions.len(), definitions[at]);
+        up.iter().for_each(|at| rosters[*at].announce(&own(*at), down.iter().copied().collect()));
         let mut results = Vec::new();
-        for _ in 0..2 * workers {
-            for at in 1..workers {
-                rosters[at - 1].merge(rosters[at].clone());
-                rosters[at].merge(rosters[at - 1].clone());
+        for _ in 0..2 * up.len() {
+            for pair in up.windows(2) {
+                rosters[pair[0]].merge(rosters[pair[1]].clone());
+                rosters[pair[1]].merge(rosters[pair[0]].clone());
             }
-            results = (0..workers).map(|at| rosters[at].agree(at, workers, definitions[at])).collect();
+            results = up.iter().map(|at| rosters[*at].agree(&own(*at), true).map(|agreement| agreement.epoch)).collect();
         }
         results
     }
 
+    fn checkpoint(roster: &mut Roster, has_failover: bool) {
+        let Agreement { epoch, workers, .. } = *roster.agreement.as_ref().unwrap();
+        roster.checkpointed = Some(Checkpointed { epoch, workers, has_failover, has_finished: false });
+    }
+
+    /// Three workers whose job `a` has a checkpoint.
+    fn running(has_failover: bool) -> Vec<Roster> {
+        let mut rosters = vec![Roster::default(); 3];
+        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(100); 3]);
+        checkpoint(&mut rosters[1], has_failover);
+        rosters
+    }
+
+    /// The absent workers, the epoch of the order, and whether that only moves vnodes.
+    fn order(roster: &Roster) -> (Vec<usize>, u64, bool) {
+        let agreement = roster.agreement.clone().unwrap();
+        (Vec::from_iter(agreement.absent), agreement.ordered_in, agreement.is_rebalance)
+    }
+
     #[test]
     fn a_change_gets_a_new_epoch_once_all_workers_have_it() {
-        let mut rosters = vec![Roster::default(); 3];
-        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(1); 3]);
+        let mut rosters = running(false);
         let waits = Err("worker 2 at host-2 to be started with the same job file and program".to_owned());
-        assert_eq!(start(&mut rosters, &["b", "b", "a"]), [waits.clone(), waits, Ok(1)]);
-        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(1); 3]);
-        assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(2); 3]);
-        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(3); 3], "a reverted job must not meet its earlier start");
+        assert_eq!(start(&mut rosters, &["b", "b", "a"]), [waits.clone(), waits.clone(), Ok(100)]);
+        assert_eq!(start(&mut rosters, &["b", "b", DOWN]), [waits.clone(), waits]);
+        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(100); 3]);
+        assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(200); 3]);
+        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(300); 3], "a reverted job must not meet its earlier start");
         rosters[0] = Roster::default();
-        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(3); 3]);
+        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(300); 3]);
+    }
+
+    #[test]
+    fn with_failover_a_majority_shares_vnodes_and_edits_until_the_other_is_back_with_the_edit() {
+        let mut rosters = running(true);
+        assert_eq!(start(&mut rosters, &[DOWN, "a", "a"]), vec![Ok(201); 2]);
+        assert_eq!(order(&rosters[2]), (vec![0], 201, true));
+        assert_eq!(start(&mut rosters, &[DOWN, "b", "b"]), vec![Ok(301); 2]);
+        assert_eq!(order(&rosters[2]), (vec![0], 301, false));
+        checkpoint(&mut rosters[1], true);
+        let returned = start(&mut rosters, &["a", "b", "b"]);
+        assert!(
+            matches!(&returned[..], [Err(what), Ok(301), Ok(301)] if what.contains("a restart with the job file")),
+            "{returned:?}"
+        );
+        assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(400); 3]);
+        assert_eq!(order(&rosters[2]), (vec![], 400, true));
+    }
+
+    #[test]
+    fn an_order_without_a_checkpoint_is_repeated_without_the_worker_that_it_waits_for() {
+        let mut rosters = running(true);
+        assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(200); 3]);
+        assert_eq!(start(&mut rosters, &["b", "b", DOWN]), vec![Ok(300); 2]);
+        assert_eq!(order(&rosters[1]), (vec![2], 200, false));
+        checkpoint(&mut rosters[1], true);
+        assert_eq!(start(&mut rosters, &["b", "b", DOWN]), vec![Ok(400); 2]);
+        assert_eq!(order(&rosters[1]), (vec![2], 400, true));
+        // Nobody has heard of a checkpoint of that, but it may have one.
+        assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(500); 3]);
+        assert_eq!(order(&rosters[1]), (vec![], 500, true));
+    }
+
+    #[test]
+    fn a_minority_a_rescale_and_a_restore_wait_for_the_missing() {
+        assert!(start(&mut running(true), &[DOWN, "b", DOWN])[0].is_err());
+        let mut rosters = running(true);
+        rosters.push(Roster::default());
+        assert!(start(&mut rosters, &["b", "b", DOWN, "b"]).iter().all(Result::is_err));
+
+        let mut roster = running(true).remove(1);
+        [0, 1].into_iter().for_each(|at| roster.announce(&own(at, 3, "b"), [2].into()));
+        assert!(roster.agree(&Own { restores: true, ..own(0, 3, "b") }, true).is_err());
+        assert!(roster.agree(&own(0, 3, "b"), true).is_ok());
+    }
+
+    #[test]
+    fn a_finished_job_is_not_started_again_for_a_host_that_is_switched_off() {
+        let mut rosters = running(true);
+        rosters[1].checkpointed.as_mut().unwrap().has_finished = true;
+        assert_eq!(start(&mut rosters, &["a", "a", DOWN]), vec![Ok(100); 2]);
+    }
+
+    #[test]
+    fn one_broken_link_makes_nobody_absent() {
+        let mut roster = running(true).remove(1);
+        roster.announce(&own(0, 3, "a"), [1].into());
+        roster.announce(&own(1, 3, "a"), [0].into());
+        assert!((0..3).all(|at| roster.agree(&own(at, 3, "a"), true).unwrap().epoch == 100));
     }
 
     #[test]
     fn a_former_worker_is_forgotten_when_another_takes_its_host() {
         let mut roster = Roster::default();
-        ["a", "b", "c"].iter().enumerate().for_each(|(ordinal, host)| roster.announce(ordinal, host, ""));
-        assert_eq!(roster.hosts(2), ["a", "b", "c"]);
-        roster.announce(1, "c", "");
-        assert_eq!(roster.hosts(2), ["a", "c"]);
+        (0..3).for_each(|at| roster.announce(&own(at, 3, "a"), BTreeSet::new()));
+        assert_eq!(roster.hosts(2), ["host-0", "host-1", "host-2"]);
+        roster.announce(&Own { ordinal: 1, ..own(2, 2, "a") }, BTreeSet::new());
+        assert_eq!(roster.hosts(2), ["host-0", "host-2"]);
     }
 }

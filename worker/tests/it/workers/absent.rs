@@ -6,6 +6,7 @@ use super::JoinJob;
 use super::copies::{await_copies, pods_with_copies};
 use super::failover::{ON_S3, await_all_at_home, await_takeover, lose_with_volume, order, pods_with_s3};
 use super::in_place::{annotate, is_committed, logged, rescale, rescale_without};
+use super::kafka::Broker;
 use super::pods::Pods;
 
 /// Each worker's vnodes, as `witness` sees them.
@@ -109,6 +110,25 @@ fn survivors_share_the_vnodes_of_a_lost_worker_until_it_is_back() {
     job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();
+}
+
+#[test]
+fn vnodes_stay_where_they_are_if_a_sink_orders_updates_by_core() {
+    let (broker, mut pods) = (Broker::start(), pods_with_copies(3));
+    broker.create_topics(["changes"]);
+    let second = format!(
+        "CREATE TABLE beats (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '5');
+         CREATE TABLE changes (k BIGINT, n BIGINT) WITH (connector = 'kafka', topic = 'changes', format = 'debezium-json',
+           'properties.bootstrap.servers' = '127.0.0.1:{}', 'sink.partitioner' = 'fixed');
+         INSERT INTO changes SELECT id % 3, count(*) FROM beats GROUP BY id % 3;",
+        broker.port
+    );
+    let mut job = start(&mut pods, &second);
+    await_copies(&pods, 0);
+    let (before, absent) = (vnodes(&pods, 0), lose(&mut pods, &mut job, 1));
+    rescale_without(&mut pods, 3, &absent);
+    job.make_progress();
+    assert_eq!(vnodes(&pods, 0), before);
 }
 
 #[test]

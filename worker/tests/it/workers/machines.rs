@@ -15,6 +15,7 @@ struct Machines {
     /// The processes that hold the namespaces: those of the hosts, then the bridge's.
     namespaces: Vec<Child>,
     workers: Vec<Option<Child>>,
+    copies: usize,
 }
 
 impl Machines {
@@ -26,7 +27,7 @@ impl Machines {
         }
         let hold = |_| Command::new("unshare").args(["--net", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
         let (namespaces, workers) = ((0..=hosts).map(hold).collect(), (0..hosts).map(|_| None).collect());
-        let machines = Self { folder: tempfile::tempdir().unwrap(), namespaces, workers };
+        let machines = Self { folder: tempfile::tempdir().unwrap(), namespaces, workers, copies: 1 };
         let namespace_of = |process: u32| std::fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
         until("namespaces", || {
             holds(machines.namespaces.iter().all(|one| namespace_of(one.id()) != namespace_of(std::process::id())), ())
@@ -62,7 +63,7 @@ impl Machines {
     }
 
     fn set_job(&self, sql: &str, replicas: usize) {
-        let spec = json!({"replicas": replicas, "sql": {"inline": sql}});
+        let spec = json!({"replicas": replicas, "sql": {"inline": sql}, "storage": {"size": "1Gi", "copies": self.copies}});
         let job =
             json!({"apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "orders"}, "spec": spec});
         std::fs::write(self.path("job.yaml"), job.to_string()).unwrap();
@@ -72,7 +73,8 @@ impl Machines {
     fn start(&mut self, host: usize, ordinal: usize, disk: &str, join: usize) {
         let config = format!(
             "ordinal = {ordinal}\naddress = '10.0.0.1{host}'\njoin = '10.0.0.1{join}'\njob-directory = '.'\ntls-directory = 'tls'\n\
-             work-directory = '{disk}'\nsecrets-directory = 'secrets'\nprevious-directory = 'previous'\ndrain-seconds = 120"
+             work-directory = '{disk}'\nsecrets-directory = 'secrets'\nprevious-directory = 'previous'\ndrain-seconds = 120\n\
+             share-delay = '3s'"
         );
         std::fs::write(self.path(&format!("worker-{host}.toml")), config).unwrap();
         let mut command = self.on(host, env!("CARGO_BIN_EXE_tiderace"));
@@ -87,6 +89,20 @@ impl Machines {
     #[track_caller]
     fn await_log(&self, host: usize, text: &str) {
         until(text, || holds(self.log(host).contains(text), host));
+    }
+
+    /// Waits until each of these hosts has a checkpoint with so many vnodes, or one more.
+    #[track_caller]
+    fn await_vnodes(&self, expected: &[(usize, u32)]) {
+        for (host, vnodes) in expected {
+            until("the vnodes", || {
+                let output = self.on(*host, "curl").args(["-s", "--noproxy", "*", "http://127.0.0.1:8080/metrics"]).output();
+                let page = String::from_utf8(output.unwrap().stdout).unwrap();
+                let value = |name| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok()).unwrap_or(0);
+                let (found, checkpoints) = (value("tiderace_worker_vnodes"), value("tiderace_checkpoints_completed_total"));
+                holds((*vnodes..=vnodes + 1).contains(&found) && checkpoints > 0, (host, found, checkpoints))
+            });
+        }
     }
 
     /// Returns its exit code.
@@ -149,5 +165,34 @@ fn hosts_join_by_one_address_and_keep_their_state_through_a_move_and_a_rescale()
     machines.start(0, 0, "a", 3);
     machines.start(3, 1, "b", 0);
     machines.await_log(0, "the job has had a checkpoint, but its checkpoint directory has none");
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn a_majority_shares_the_vnodes_of_a_lost_host_and_is_edited_without_it() {
+    let Some(mut machines) = Machines::new(3) else { return };
+    let mut job = JoinJob::new(machines.folder.path());
+    machines.copies = 2;
+    machines.set_job(&job.sql(), 3);
+    ["a", "b", "c"].into_iter().enumerate().for_each(|(host, disk)| machines.start(host, host, disk, (host + 1) % 3));
+    job.make_progress();
+    machines.await_vnodes(&[(0, 85), (1, 85), (2, 85)]);
+
+    machines.end(0, Some(Signal::KILL));
+    machines.await_vnodes(&[(1, 128), (2, 128)]);
+    job.make_progress();
+
+    machines.set_job(&format!("SET 'engine.memory' = '300 MiB'; {}", job.sql()), 3);
+    for (host, disk) in [(1, "b"), (2, "c")] {
+        assert_eq!(machines.end(host, Some(Signal::TERM)), Some(0));
+        machines.start(host, host, disk, 0);
+    }
+    machines.await_log(2, "resumed from checkpoint");
+    job.make_progress();
+
+    machines.start(0, 0, "empty", 1);
+    machines.await_vnodes(&[(0, 85), (1, 85), (2, 85)]);
+    job.make_progress();
+    job.await_all_rows();
     job.assert_output_of_one_process();
 }
