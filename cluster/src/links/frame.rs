@@ -1,9 +1,4 @@
-//! Frames on a link.
-//!
-//! ```text
-//! length │ CRC-32C of the payload │ CRC-32C of these 8 bytes │ payload        (each number: 4 bytes, little endian)
-//! ```
-//! The header has a checksum of its own, so a damaged length causes neither an allocation nor a wait.
+//! Frames on a link: a length (4 bytes, little endian), and the payload. They have no checksum, as TLS authenticates each byte.
 
 use std::io;
 use std::time::Duration;
@@ -11,26 +6,17 @@ use std::time::Duration;
 use tiderace_protocol::{FRAME_BYTES_MAX, LinkError};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-pub(crate) const HEADER_BYTES: usize = 12;
+pub(crate) const HEADER_BYTES: usize = 4;
 /// The length that marks a ping, which has no payload.
 const PING: u32 = u32::MAX;
 
-pub(crate) fn raw_header(length: u32, checksum: u32) -> [u8; HEADER_BYTES] {
-    let mut header = [0; HEADER_BYTES];
-    header[..4].copy_from_slice(&length.to_le_bytes());
-    header[4..8].copy_from_slice(&checksum.to_le_bytes());
-    let own = crc32c::crc32c(&header[..8]);
-    header[8..].copy_from_slice(&own.to_le_bytes());
-    header
-}
-
 pub(crate) fn header(payload: &[u8]) -> Result<[u8; HEADER_BYTES], LinkError> {
     check_length(payload.len())?;
-    Ok(raw_header(payload.len() as u32, crc32c::crc32c(payload)))
+    Ok((payload.len() as u32).to_le_bytes())
 }
 
 pub(crate) fn ping() -> [u8; HEADER_BYTES] {
-    raw_header(PING, 0)
+    PING.to_le_bytes()
 }
 
 fn check_length(bytes: usize) -> Result<(), LinkError> {
@@ -47,11 +33,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin), silence: Duratio
         while filled < HEADER_BYTES {
             filled += some_bytes(stream.read(&mut header[filled..]), silence).await?;
         }
-        let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-        let (length, checksum) = (number(0), number(4));
-        if header != raw_header(length, checksum) {
-            return Err(LinkError::BadFrame("the header of a frame has a wrong checksum".to_owned()));
-        }
+        let length = u32::from_le_bytes(header);
         if length == PING {
             continue;
         }
@@ -60,9 +42,6 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin), silence: Duratio
         let mut rest = (&mut *stream).take(length.into());
         while rest.limit() > 0 {
             some_bytes(rest.read_buf(&mut payload), silence).await?;
-        }
-        if crc32c::crc32c(&payload) != checksum {
-            return Err(LinkError::BadFrame(format!("a frame of {length} bytes has a wrong checksum")));
         }
         return Ok(payload);
     }

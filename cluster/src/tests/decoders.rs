@@ -102,7 +102,8 @@ fn frames() {
     block_on(async {
         assert_eq!(frame::read(&mut &valid[..], PATIENCE).await.unwrap(), payload);
         for bytes in mutations(&valid) {
-            assert_eq!(frame::read(&mut &bytes[..], PATIENCE).await.is_ok(), bytes.starts_with(&valid), "{bytes:?}");
+            let read = frame::read(&mut &bytes[..], PATIENCE).await;
+            assert!(read.as_ref().map_or(!bytes.starts_with(&valid), |read| read.len() < bytes.len()), "{bytes:?}");
         }
     });
 }

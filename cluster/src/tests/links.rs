@@ -186,26 +186,14 @@ fn a_link_of_another_run_is_refused() {
 }
 
 #[test]
-fn oversized_and_damaged_frames_end_the_link() {
+fn oversized_frames_end_the_link() {
     let mut job = Job::started(2);
     job.commit(0);
     let intact = [&frame::header(b"rows").unwrap()[..], b"rows"].concat();
-    let flipped = |at: usize| {
-        let mut bytes = intact.clone();
-        bytes[at] ^= 1;
-        bytes
-    };
-    let cases = [
-        (frame::raw_header(FRAME_BYTES_MAX as u32 + 1, 0).to_vec(), "the limit is"),
-        (flipped(2), "the header of a frame has a wrong checksum"),
-        (flipped(frame::HEADER_BYTES), "a frame of 4 bytes has a wrong checksum"),
-    ];
-    for (run, (bytes, reason)) in (1..).zip(cases) {
-        let (mut stream, end) = raw_pair(&job, run);
-        stream.write_all(&[&intact[..], &bytes].concat()).unwrap();
-        assert_eq!(end.next(), Event::Frame(0, b"rows".into()));
-        assert!(matches!(end.next(), Event::Lost(0, LinkError::BadFrame(text)) if text.contains(reason)), "{reason}");
-    }
+    let (mut stream, end) = raw_pair(&job, 1);
+    stream.write_all(&[&intact[..], &(FRAME_BYTES_MAX as u32 + 1).to_le_bytes()].concat()).unwrap();
+    assert_eq!(end.next(), Event::Frame(0, b"rows".into()));
+    assert!(matches!(end.next(), Event::Lost(0, LinkError::BadFrame(text)) if text.contains("the limit is")));
     let (first, _second) = pair(&job, 9);
     first.links.send(1, vec![0; FRAME_BYTES_MAX + 1]);
     assert!(matches!(first.next(), Event::Lost(1, LinkError::BadFrame(_))));
