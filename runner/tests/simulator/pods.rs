@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tiderace_base::error::Result;
+use tiderace_base::error::{Diagnostic, Result};
 use tiderace_connect::connect::Secrets;
 use tiderace_crds::admin::v1::{RestoreMode, RestoreOrder, StartOrder, StatePolicy};
 use tiderace_planner::plan::Planner;
 use tiderace_runner::first_error;
 use tiderace_runner::order::{Gathered, Move, Starting, Volumes};
-use tiderace_runtime::runtime::remote::{LocalCopy, WorkingDirectory};
+use tiderace_runtime::runtime::remote::{LocalCopy, WorkingDirectory, is_remote};
 use tiderace_runtime::runtime::restore::{Scratch, Shape, StoredCheckpoint, worker_volume};
+use tiderace_runtime::runtime::savepoint::download_savepoint_part;
 
 use crate::machine::scheduler::unsimulated;
 use crate::programs::{Deployment, JOB, Launch, State, say};
@@ -43,7 +44,13 @@ impl Volumes for Downloaded<'_> {
     }
 
     fn savepoint(&self, uri: &str) -> Result<PathBuf> {
-        Ok(uri.into())
+        if !is_remote(Path::new(uri)) {
+            return Ok(uri.into());
+        }
+        let folder = Path::new("pod-0/savepoint");
+        let _absent = fs::remove_dir_all(folder);
+        fs::create_dir_all(folder).map_err(Diagnostic::internal)?;
+        download_savepoint_part(Path::new(uri), folder, &|_| true, &say).map(|()| folder.to_owned())
     }
 }
 
