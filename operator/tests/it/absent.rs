@@ -80,10 +80,16 @@ async fn larger_workers_need_no_room_on_the_node_of_an_absent_one() {
 }
 
 #[tokio::test]
-async fn a_change_that_pins_the_state_waits_for_worker_0() {
+async fn a_change_that_pins_the_state_goes_on_without_worker_0_and_a_rescale_waits() {
     let mut world = with_copies(json!({"mode": "Savepoint"})).await;
     evict(&mut world, "orders-0", false).await;
-    world.change(sql(FITTING));
+    apply(&mut world, sql(FITTING)).await;
+    assert_eq!((absent(&world.server), &status(&world)["epoch"]), (json!([{"ordinal": 0, "hostedBy": 1}]), &json!(2)));
+    bring_back(&mut world).await;
+    assert_eq!(world.server.names(SNAPSHOTS).len(), 1);
+
+    evict(&mut world, "orders-0", false).await;
+    world.change(json!({"replicas": 4}));
     assert!(until_reason(&mut world, "Ready", "WorkerUnavailable").await.contains("the change waits for the pod orders-0"));
     // Nobody is hosted while the vnodes move.
     let revision = status(&world)["deployed"]["revision"].clone();

@@ -44,7 +44,10 @@ impl Transfer {
     pub fn host(&self, worker: usize, work: &Path) -> Arc<Self> {
         let part = Self::of_worker(self.host.clone(), (worker, self.workers), self.peers.clone(), &self.tls_directory, work);
         part.set_absent(self.absent());
-        lock(&self.hosted).entry(worker).or_insert(Arc::new(Self { waits: self.waits.clone(), ..part })).clone()
+        // The pins of worker 0 must outlast this copy of its volume.
+        let pins = if worker == 0 { &self.pins } else { &part.pins }.clone();
+        let part = Self { waits: self.waits.clone(), pins, hosted_by: Some(self.ordinal), ..part };
+        lock(&self.hosted).entry(worker).or_insert(Arc::new(part)).clone()
     }
 
     /// The part of this worker, or of an `absent` one that it hosts.

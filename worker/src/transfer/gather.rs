@@ -20,6 +20,7 @@ use tiderace_runner::order;
 use tiderace_storage::create_directory;
 
 use super::files::{self, Listing, START_FOLDER, failed};
+use super::pins::PinRecord;
 use super::savepoints::SavepointSource;
 use super::start::Delivery;
 use super::wait::{Fault, Watcher};
@@ -236,7 +237,8 @@ impl order::Gathered for Gathered<'_> {
     }
 
     fn fetch_state(&self) -> Result<()> {
-        self.whole()?.map_or(Ok(()), |stored| self.fetch_from(&stored, 1, &Selection::Tables(stored.checkpoint().clone())))
+        self.whole()?
+            .map_or(Ok(()), |stored| self.fetch_from(&stored, &|_| true, &Selection::Tables(stored.checkpoint().clone())))
     }
 
     /// A worker that goes may leave its state in the bucket, and no pod.
@@ -251,27 +253,26 @@ impl order::Gathered for Gathered<'_> {
     }
 
     fn fetch_outboxes(&self) -> Result<()> {
-        self.whole()?.map_or(Ok(()), |stored| self.fetch_from(&stored, self.transfer.workers, &Selection::Outboxes))
+        self.whole()?
+            .map_or(Ok(()), |stored| self.fetch_from(&stored, &|worker| worker >= self.transfer.workers, &Selection::Outboxes))
     }
 
     fn pin(&self, name: &str) -> Result<bool> {
         let transfer = self.transfer;
         let Some(stored) = self.whole()? else { return Ok(false) };
-        if transfer.pins.record(name)?.is_some_and(|record| record.is_of(stored.checkpoint())) {
+        // The host of worker 0 may have only its own part.
+        let is_whole = |record: &PinRecord| record.is_hosted || transfer.hosted_by.is_none();
+        if transfer.pins.record(name)?.is_some_and(|record| record.is_of(stored.checkpoint()) && is_whole(&record)) {
             return Ok(true);
         }
-        let absent = transfer.absent();
-        if absent.contains_key(&0) {
-            return Err(Diagnostic::new(Code::SavepointFailed, format!("cannot make the pin '{name}' without worker 0"))
-                .hint("nothing was changed; make the change when worker 0 is back"));
-        }
-        // The volumes of donors will be deleted, and the copy of an absent worker too. So worker 0 keeps their parts.
-        let kept_from = absent.into_keys().next().unwrap_or(transfer.workers);
-        self.fetch_from(&stored, kept_from, &Selection::Tables(stored.checkpoint().clone()))?;
-        let holders = 1..if self.is_bucket { 1 } else { kept_from.min(stored.volumes().len()) };
+        // The volumes of donors will be deleted, and the copy of an absent worker too. So this volume keeps their parts.
+        let (absent, end) = (transfer.absent(), if self.is_bucket { 1 } else { transfer.workers.min(stored.volumes().len()) });
+        let holders =
+            Vec::from_iter((1..end).filter(|worker| !absent.contains_key(worker) && transfer.hosted_by != Some(*worker)));
+        self.fetch_from(&stored, &|worker| !holders.contains(&worker), &Selection::Tables(stored.checkpoint().clone()))?;
         let restored = lock(&self.savepoint).clone();
         let names = (name, if let Some(SavepointSource::Pin(name, _)) = &restored { Some(name.as_str()) } else { None });
-        transfer.watched(|watcher| transfer.pin_at_start(names, &stored, (&self.volumes.folder, holders), watcher))?;
+        transfer.watched(|watcher| transfer.pin_at_start(names, &stored, (&self.volumes.folder, &holders), watcher))?;
         Ok(true)
     }
 }
@@ -287,14 +288,19 @@ impl Gathered<'_> {
         Ok(Some(stored))
     }
 
-    /// Copies files of the workers from `first` on, and what else only donors have.
-    fn fetch_from(&self, stored: &StoredCheckpoint, first: usize, selection: &Selection) -> Result<()> {
+    /// Copies files of the other workers that `is_wanted` accepts, and what else only donors have.
+    fn fetch_from(
+        &self,
+        stored: &StoredCheckpoint,
+        is_wanted: &(dyn Fn(usize) -> bool + Sync),
+        selection: &Selection,
+    ) -> Result<()> {
         if self.is_bucket {
             return Ok(());
         }
         let (transfer, volumes) = (self.transfer, &*self.volumes);
         let fetch = |worker: usize, watcher: Watcher<'_>| {
-            if !lock(&volumes.fetched).contains(&worker) {
+            if is_wanted(worker) && !lock(&volumes.fetched).contains(&worker) {
                 transfer.fetch(worker, &volumes.folder, selection, &stored.volumes()[worker], watcher)?;
                 if worker >= transfer.workers {
                     transfer.take_over_pins(worker, watcher)?;
@@ -303,7 +309,7 @@ impl Gathered<'_> {
             }
             Ok(())
         };
-        transfer.watched(|watcher| watcher.for_each(first..stored.volumes().len(), fetch)).map(drop)
+        transfer.watched(|watcher| watcher.for_each(1..stored.volumes().len(), fetch)).map(drop)
     }
 }
 

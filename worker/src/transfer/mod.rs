@@ -16,6 +16,7 @@ mod copies;
 mod end;
 mod files;
 mod gather;
+mod hosted_pins;
 mod imports;
 mod peers;
 mod pins;
@@ -83,6 +84,8 @@ pub(crate) struct Transfer {
     tls_directory: PathBuf,
     scratch: PathBuf,
     pins: Pins,
+    /// Held while worker 0 takes pins back from its host.
+    taking_pins: Mutex<()>,
     snapshots: Snapshots,
     /// The directory whose folders are offered to the other workers.
     base: Mutex<Option<PathBuf>>,
@@ -95,6 +98,8 @@ pub(crate) struct Transfer {
     absent: OnceLock<Hosts>,
     /// The parts of those whose work this pod does.
     hosted: Mutex<BTreeMap<usize, Arc<Transfer>>>,
+    /// The worker whose pod does this one's work, if it is absent.
+    hosted_by: Option<usize>,
     /// What each worker in the pod waits for.
     waits: Arc<Mutex<BTreeMap<usize, String>>>,
     /// In a bucket: the preparation of worker 0 that this worker has installed.
@@ -122,6 +127,7 @@ impl Transfer {
             tls_directory: tls_directory.to_owned(),
             scratch: work.join(SCRATCH_FOLDER),
             pins: Pins::new(work.join(PINS_FOLDER)),
+            taking_pins: Mutex::default(),
             snapshots: Snapshots::default(),
             base: Mutex::default(),
             is_download: AtomicBool::new(false),
@@ -130,6 +136,7 @@ impl Transfer {
             copies: OnceLock::new(),
             absent: OnceLock::new(),
             hosted: Mutex::default(),
+            hosted_by: None,
             waits: Arc::default(),
             installed: Mutex::default(),
             is_installed: AtomicBool::new(false),

@@ -5,10 +5,10 @@
 //!            files/      this volume's part, under the paths that it has in a savepoint
 //!       .NAME/           the same, while it is being made
 //! ```
-//! Worker 0 finishes its part last, so a pin that it has is whole.
+//! Worker 0 finishes its part last, so a pin that it has is whole. If it is absent, its host keeps that part until it
+//! is back.
 
 use std::fs;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -41,6 +41,9 @@ pub(super) struct PinRecord {
     pub max_parallelism: u32,
     /// The other workers whose parts are on their own volumes.
     pub holders: Vec<usize>,
+    /// This volume has the record and the files of worker 0, which was absent.
+    #[serde(default)]
+    pub is_hosted: bool,
     /// A start may pin a checkpoint whose output only its run will publish.
     pub is_published: bool,
     pub is_of_start: bool,
@@ -48,7 +51,7 @@ pub(super) struct PinRecord {
 }
 
 impl PinRecord {
-    pub fn new(checkpoint: &Checkpoint, holders: Range<usize>) -> Self {
+    pub fn new(checkpoint: &Checkpoint, holders: &[usize]) -> Self {
         Self {
             job: checkpoint.job.clone(),
             run: checkpoint.run,
@@ -56,7 +59,8 @@ impl PinRecord {
             time_us: checkpoint.time_us,
             workers: checkpoint.parts.len(),
             max_parallelism: checkpoint.owners.len() as u32,
-            holders: holders.collect(),
+            holders: holders.to_vec(),
+            is_hosted: false,
             is_published: true,
             is_of_start: false,
             created_ms: now_ms(),
@@ -159,7 +163,7 @@ impl Pins {
         remove(&draft)?;
         parts.iter().try_for_each(|(path, part)| part.keep_state_in(&draft.join(FILES_FOLDER).join(path)))?;
         files::sync(&draft, &files::list_all(&draft)?)?;
-        files::write_json(&draft, RECORD_FILE, &PinRecord::new(checkpoint, 0..0))
+        files::write_json(&draft, RECORD_FILE, &PinRecord::new(checkpoint, &[]))
     }
 
     /// Finishes what [`Self::begin`] has begun, and replaces a pin of that name. It is durable when this returns.
@@ -174,6 +178,17 @@ impl Pins {
         // The oldest pins are removed first, so a clock that is behind must not make this one old.
         let after_ms = self.records()?.first().map_or(i64::MIN, |(_, newest)| newest.created_ms.saturating_add(1));
         files::write_json(&draft, RECORD_FILE, &PinRecord { created_ms: record.created_ms.max(after_ms), ..record.clone() })?;
+        remove(&folder)?;
+        fs::rename(&draft, &folder).and_then(|()| sync_directory(&self.directory)).map_err(|error| failed(&folder, &error))
+    }
+
+    /// Makes a pin of the files that `fetch` puts into a folder, and replaces one of that name.
+    pub fn receive(&self, name: &str, record: &PinRecord, fetch: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+        let (_changing, draft, folder) = (lock(&self.changing), self.draft(name)?, self.folder(name)?);
+        remove(&draft)?;
+        fetch(&draft.join(FILES_FOLDER))?;
+        files::sync(&draft, &files::list_all(&draft)?)?;
+        files::write_json(&draft, RECORD_FILE, record)?;
         remove(&folder)?;
         fs::rename(&draft, &folder).and_then(|()| sync_directory(&self.directory)).map_err(|error| failed(&folder, &error))
     }
@@ -208,7 +223,7 @@ fn remove(pin: &Path) -> Result<()> {
 }
 
 /// The parts of a checkpoint in a local directory, except those of `holders`, with their paths in it.
-pub(super) fn local_parts(stored: &StoredCheckpoint, holders: Range<usize>) -> Vec<(PathBuf, VolumePart<'_>)> {
+pub(super) fn local_parts<'a>(stored: &'a StoredCheckpoint, holders: &[usize]) -> Vec<(PathBuf, VolumePart<'a>)> {
     let volumes = stored.volumes().iter().enumerate().filter(|(worker, _)| !holders.contains(worker));
     let parts = volumes.filter_map(|(worker, volume)| {
         Some((volume.strip_prefix(stored.directory()).ok()?.to_owned(), VolumePart::new(volume, stored.checkpoint(), worker)?))
@@ -223,10 +238,10 @@ impl Transfer {
         &self,
         (name, restored): (&str, Option<&str>),
         stored: &StoredCheckpoint,
-        (folder, holders): (&str, Range<usize>),
+        (folder, holders): (&str, &[usize]),
         watcher: Watcher<'_>,
     ) -> Result<()> {
-        let (checkpoint, parts) = (stored.checkpoint(), local_parts(stored, holders.clone()));
+        let (checkpoint, parts) = (stored.checkpoint(), local_parts(stored, holders));
         let mut of_starts = 0;
         let is_kept = |(other, record): &(String, PinRecord)| {
             of_starts += usize::from(record.is_of_start);
@@ -237,11 +252,16 @@ impl Transfer {
         self.pins.keep_only(&kept)?;
         self.pins.begin(name, checkpoint, &parts)?;
         let request = PinRequest { checkpoint: checkpoint.clone(), folder: Some(folder.to_owned()) };
-        watcher.for_each(holders.clone(), |worker, watcher| self.ask_to_pin(worker, name, &request, watcher))?;
-        let is_published = local_parts(stored, 0..0).iter().all(|(_, part)| part.is_published());
+        watcher.for_each(0..holders.len(), |at, watcher| self.ask_to_pin(holders[at], name, &request, watcher))?;
+        let is_published = local_parts(stored, &[]).iter().all(|(_, part)| part.is_published());
         self.pins.finish(
             name,
-            &PinRecord { is_published, is_of_start: true, ..PinRecord::new(checkpoint, holders) },
+            &PinRecord {
+                is_published,
+                is_of_start: true,
+                is_hosted: self.hosted_by.is_some(),
+                ..PinRecord::new(checkpoint, holders)
+            },
             &parts,
             false,
         )
@@ -262,7 +282,7 @@ impl Transfer {
         let parts = self.own_part(&volume, checkpoint)?;
         self.pins.begin(name, checkpoint, &parts)?;
         let is_running = folder.is_none() && self.check_published(&parts[0].1)?;
-        Ok(self.pins.finish(name, &PinRecord::new(checkpoint, 0..0), &parts, is_running)?)
+        Ok(self.pins.finish(name, &PinRecord::new(checkpoint, &[]), &parts, is_running)?)
     }
 
     pub(super) fn own_part<'a>(&self, volume: &'a Path, checkpoint: &'a Checkpoint) -> Result<[(PathBuf, VolumePart<'a>); 1]> {
@@ -347,6 +367,7 @@ impl Transfer {
 
     /// Moves the parts that a donor holds to worker 0, as its volume will be deleted.
     pub(super) fn take_over_pins(&self, donor: usize, watcher: Watcher<'_>) -> Result<()> {
+        self.take_back_pins_from(donor, watcher)?;
         for (name, record) in self.pins.records()?.into_iter().filter(|(_, record)| record.holders.contains(&donor)) {
             let held = match self.held_files(&name, &record, donor, watcher) {
                 Err(error) if error.code == Code::SavepointFailed => {

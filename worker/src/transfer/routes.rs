@@ -44,6 +44,7 @@ pub(super) const RUNNING_VNODES: &str = "/v1/transfer/running/vnodes";
 pub(super) const COPIES: &str = "/v1/transfer/copies";
 pub(super) const DECISION: &str = "/v1/transfer/decision";
 pub(super) const FINISHED: &str = "/v1/transfer/finished";
+pub(super) const PINS: &str = "/v1/transfer/pins";
 pub(super) const SAMPLES: &str = "/v1/transfer/samples";
 pub(super) const VOLUMES: &str = "/v1/transfer/volumes";
 /// Served by `snapshot-serve`.
@@ -62,7 +63,7 @@ pub(super) fn deliveries(worker: usize) -> String {
 }
 
 pub(super) fn pin(name: &str) -> String {
-    format!("/v1/transfer/pins/{name}")
+    format!("{PINS}/{name}")
 }
 
 pub(super) fn snapshot(name: &str) -> String {
@@ -103,6 +104,7 @@ pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
         .route(&volume("{folder}/files/{*path}"), get(volume_file))
         .route(&vnodes("{folder}"), post(exported_vnodes))
         .route("/v1/transfer/deliveries/{worker}/files/{*path}", get(delivered_file))
+        .route(PINS, get(hosted_pins))
         .route(&pin("{name}"), get(pinned_files).post(pin_part).delete(release_part))
         .route(&pin("{name}/files/{*path}"), get(pinned_file))
         .layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX))
@@ -271,6 +273,10 @@ async fn delivered_file(Part(transfer): Part, Path((worker, path)): Path<(usize,
         Ok(files::read_chunk(&folder, &path, offset)?)
     })
     .await
+}
+
+async fn hosted_pins(State(transfer): Shared) -> Answer {
+    json(move || Ok(transfer.hosted_pins()?)).await
 }
 
 async fn pinned_files(State(transfer): Shared, Path(name): Path<String>) -> Answer {

@@ -198,9 +198,10 @@ impl Transfer {
         let name = snapshot.pin();
         // A start makes its pin before it names the job's checkpoints.
         let checkpoints = watcher.retry("the job to start", || self.checkpoints())?;
-        if snapshot.request.pin.is_none() && self.pins.record(name)?.is_none() {
-            self.release_forgotten()?;
-            self.pin_next(name, &checkpoints, watcher)?;
+        match (self.pins.record(name)?, &snapshot.request.pin) {
+            (Some(_), _) => {}
+            (None, Some(_)) => self.take_back_pins(watcher)?,
+            (None, None) => self.release_forgotten().and_then(|()| self.pin_next(name, &checkpoints, watcher))?,
         }
         let record = watcher.retry("the job to publish the output of the pinned checkpoint", || self.published_pin(name))?;
         let mut outline = self.outline(name, &record, watcher)?;
@@ -313,7 +314,7 @@ impl Transfer {
         watcher.for_each(0..workers, pin)?;
         let what = format!("worker 0 to pin checkpoint {}", checkpoint.version);
         let is_running = watcher.retry(&what, || self.check_published(&parts[0].1))?;
-        self.pins.finish(name, &PinRecord::new(checkpoint, 1..workers), &parts, is_running)
+        self.pins.finish(name, &PinRecord::new(checkpoint, &Vec::from_iter(1..workers)), &parts, is_running)
     }
 
     /// Reads the bucket instead of asking the workers, one of which may be lost.
@@ -324,14 +325,14 @@ impl Transfer {
             let has_ended = self.host.has_ended();
             let source = SavepointSource::open(url, &|text| (watcher.report)(&format!("{what}: {text}")))?;
             let stored = StoredCheckpoint::open(source.directory())?.ok_or_else(no_checkpoints)?;
-            let parts = local_parts(&stored, 0..0);
+            let parts = local_parts(&stored, &[]);
             match parts.iter().find(|(_, part)| !part.is_published()) {
                 Some((_, part)) if has_ended => return self.check_published(part).map(drop),
                 None if has_ended || stored.version() >= version => {}
                 Some(_) | None => return Err(Fault::Wait(String::new())),
             }
             self.pins.begin(name, stored.checkpoint(), &parts)?;
-            Ok(self.pins.finish(name, &PinRecord::new(stored.checkpoint(), 0..0), &parts, true)?)
+            Ok(self.pins.finish(name, &PinRecord::new(stored.checkpoint(), &[]), &parts, true)?)
         })
     }
 }

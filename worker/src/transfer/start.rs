@@ -65,7 +65,7 @@ pub(super) struct Agreement {
     decision: Decision,
     /// By ordinal; empty if nothing was prepared.
     deliveries: Vec<Delivery>,
-    /// The pins that worker 0 keeps; `None` if it is absent. Parts of others are of no use.
+    /// The pins that worker 0 keeps; `None` if a worker is absent, which may have more. Parts of others are of no use.
     pins: Option<Vec<String>>,
 }
 
@@ -205,10 +205,11 @@ impl Transfer {
     ) -> Result<Agreement, Problems> {
         *lock(&self.announcement) = None;
         tidy(&self.scratch);
-        let agreement = decide(&lead).and_then(|decision| {
+        let taken = self.hosted_by.map_or_else(|| self.watched(|watcher| self.take_back_pins(watcher)), |_| Ok(()));
+        let agreement = taken.map_err(one).and_then(|()| decide(&lead)).and_then(|decision| {
             let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
             let deliveries = lead.into_deliveries(&decision.folder, &|worker| self.deliveries_for(worker)).map_err(one)?;
-            let pins = Some(self.pins.names().map_err(one)?).filter(|_| !self.absent().contains_key(&0));
+            let pins = Some(self.pins.names().map_err(one)?).filter(|_| self.absent().is_empty());
             Ok(Agreement { start_id: start_id.to_owned(), decision, deliveries, pins })
         });
         if let Err(problems) = &agreement {
@@ -330,8 +331,8 @@ impl Transfer {
             client.download(&routes::deliveries(self.ordinal), &delivery.files, &incoming, "its state from worker 0", watcher)?;
             install(&incoming, &delivery.files, &volume)?;
         }
+        agreement.pins.iter().try_for_each(|pins| self.pins.keep_only(pins))?;
         if start_id.is_some() {
-            agreement.pins.iter().try_for_each(|pins| self.pins.keep_only(pins))?;
             files::write_json(&self.scratch, DECISION_FILE, &agreement)?;
         }
         *lock(&self.installed) = Some(agreement.start_id);

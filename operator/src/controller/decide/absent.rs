@@ -6,7 +6,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use tiderace_crds::admin::v1::{AbsentWorker, PrefetchRequest, StatePolicy};
-use tiderace_crds::v1alpha1::{Deployed, OperationKind, OrderStage, Step, StreamingJobStatus, UpgradeMode};
+use tiderace_crds::v1alpha1::{Deployed, OperationKind, OrderStage, Step, StreamingJobStatus};
 
 use super::replies::{Replies, hosts};
 use super::verdict::Verdict;
@@ -74,26 +74,21 @@ impl Pass<'_> {
         (0..self.count()).filter(is_lost).collect()
     }
 
-    /// The workers that a start of `revision` with this many `workers` would not wait for.
-    pub(super) fn absent_from(&self, revision: &str, workers: u32) -> Vec<AbsentWorker> {
-        self.possible_without(revision, workers, &self.lost_workers()).unwrap_or_default()
+    /// The workers that a start with this many `workers` would not wait for.
+    pub(super) fn absent_from(&self, workers: u32) -> Vec<AbsentWorker> {
+        self.possible_without(workers, &self.lost_workers()).unwrap_or_default()
     }
 
     /// `None` if the start needs the `lost` workers.
-    fn possible_without(&self, revision: &str, workers: u32, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
-        // Pins are on the volume of worker 0.
-        let needs_pin = self.mode() == Some(UpgradeMode::Savepoint)
-            || self.policy(revision, false) == StatePolicy::Stateless
-            || self.foreseen_loss(revision, &self.observed.image).is_some();
+    fn possible_without(&self, workers: u32, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
         let restores = wants_restore(self.job, &self.status) || self.is_restoring();
-        let is_possible = workers == self.count() && !restores && !(needs_pin && lost.contains(&0));
-        self.with_hosts(lost).filter(|_| is_possible)
+        self.with_hosts(lost).filter(|_| workers == self.count() && !restores)
     }
 
     /// The same for the manifest.
     pub(super) fn absent_from_change(&self) -> Vec<AbsentWorker> {
-        let Target::Revision(revision) = &self.observed.target else { return Vec::new() };
-        self.absent_from(revision, self.job.spec.replicas)
+        let Target::Revision(_) = &self.observed.target else { return Vec::new() };
+        self.absent_from(self.job.spec.replicas)
     }
 
     /// Chooses who does the work of each `lost` worker. `None` unless the others can run the job.
@@ -135,13 +130,12 @@ impl Pass<'_> {
         if self.now.duration_since(since) <= SHARE_DELAY || self.is_serving() {
             return false;
         }
-        let target = self.status.operation.as_ref().and_then(|operation| operation.target_revision.as_ref());
         let lost = self.lost_workers();
         let is_away = |ordinal: u32| is_among(&order.absent, ordinal) && self.reply(ordinal).is_none();
         let lost = Vec::from_iter((0..self.count()).filter(|ordinal| lost.contains(ordinal) || is_away(*ordinal)));
         let is_changed =
             |absent: &Vec<AbsentWorker>| !absent.iter().map(|one| one.ordinal).eq(order.absent.iter().map(|one| one.ordinal));
-        let absent = self.possible_without(target.unwrap_or(&deployed.revision), order.workers, &lost);
+        let absent = self.possible_without(order.workers, &lost);
         let Some(absent) = absent.filter(is_changed) else { return false };
         if let Some(next) = self.status.operation.as_mut().and_then(|operation| operation.order.as_mut()) {
             next.absent = absent;

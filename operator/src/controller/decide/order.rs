@@ -209,7 +209,7 @@ impl Pass<'_> {
             }
         }
         let policy = self.policy(revision, restore.is_some());
-        self.attach_order(self.job.spec.replicas, policy, restore, self.absent_from(revision, self.job.spec.replicas));
+        self.attach_order(self.job.spec.replicas, policy, restore, self.absent_from(self.job.spec.replicas));
     }
 
     /// The order that a new one would replace.

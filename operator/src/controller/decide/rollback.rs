@@ -174,7 +174,7 @@ impl Pass<'_> {
         // Nobody has agreed to lose state by this change, so the workers fail rather than drop any.
         let policy =
             if self.policy(&stable, false) == StatePolicy::Stateless { StatePolicy::Stateless } else { StatePolicy::Keep };
-        self.attach_order(workers, policy, None, self.absent_from(&stable, workers));
+        self.attach_order(workers, policy, None, self.absent_from(workers));
         self.forget_failures();
     }
 }

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::JoinJob;
 use super::copies::{await_copies, pods_with_copies};
 use super::failover::{ON_S3, await_all_at_home, await_takeover, lose_with_volume, order, pods_with_s3};
 use super::in_place::{annotate, is_committed, logged, rescale, rescale_without};
 use super::kafka::Broker;
 use super::pods::Pods;
+use super::{FAST_CHECKPOINTS, JoinJob, holds, until};
 
 /// Each worker's vnodes, as `witness` sees them.
 fn vnodes(pods: &Pods, witness: usize) -> Vec<u64> {
@@ -91,6 +91,53 @@ fn with_a_bucket_an_edit_needs_only_a_majority_too() {
         let Some((_s3, pods)) = pods_with_s3(3) else { return };
         edit_without_a_worker(pods, ON_S3, lost);
     }
+}
+
+/// Worker 0 is lost, an edit starts empty, and the state from before is restored when it is back.
+fn pin_without_worker_0(mut pods: Pods, settings: &str) {
+    let mut job = start(&mut pods, settings);
+    let absent = lose(&mut pods, &mut job, 0);
+    job.await_all_rows();
+    let other = format!(
+        "{settings} {FAST_CHECKPOINTS} CREATE TABLE beats (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '5');
+         CREATE TABLE void (id BIGINT) WITH (connector = 'blackhole'); INSERT INTO void SELECT id FROM beats;"
+    );
+    let request = json!({"operationId": "edit", "epoch": pods.epoch, "mode": "Drain"});
+    pods.call(1, "POST", "/v1/stop", &request.to_string());
+    (1..3).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
+    edit(&mut pods, &other, &absent);
+    order(&mut pods, json!({"id": "empty", "hasVolume": true, "state": "Stateless", "pin": "before", "absent": absent}));
+    (1..3).for_each(|worker| pods.start(worker));
+    assert_eq!(pods.await_status(1, is_committed)["startedFrom"]["pin"], "before");
+
+    pods.start(0);
+    await_all_at_home(&pods);
+    let has_pin = |worker| pods.path(worker, "work/.pins/before/pin.json").exists();
+    until("worker 0 to take the pin back", || {
+        holds(has_pin(0) && !has_pin(absent[0]["hostedBy"].as_u64().unwrap() as usize), ())
+    });
+    // A start doesn't take the others' parts for leftovers.
+    rescale(&mut pods, 3);
+    annotate(&mut pods, "");
+    pods.epoch += 1;
+    edit(&mut pods, &format!("{settings} {}", job.sql()), &json!([]));
+    let restore = json!({"id": "back", "uri": "pin:before", "mode": "Rewind"});
+    order(&mut pods, json!({"id": "back", "hasVolume": true, "state": "AllowDropped", "restore": restore}));
+    pods.start_all();
+    job.make_progress();
+    job.await_all_rows();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn the_host_of_worker_0_keeps_a_pin_for_it() {
+    pin_without_worker_0(pods_with_copies(3), "");
+}
+
+#[test]
+fn with_a_bucket_the_host_of_worker_0_keeps_a_pin_too() {
+    let Some((_s3, pods)) = pods_with_s3(3) else { return };
+    pin_without_worker_0(pods, ON_S3);
 }
 
 #[test]
