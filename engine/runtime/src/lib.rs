@@ -35,6 +35,7 @@ mod legacy;
 #[doc(hidden)]
 pub mod restore;
 pub mod runtime;
+mod spill;
 mod wake;
 
 use tiderace_base::{batch, error, ids, key, time};

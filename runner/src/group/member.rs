@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::Duration;
@@ -66,6 +67,8 @@ impl Runner<'_> {
     /// Runs this process's worker, first with `plan`, and beside it those that it takes over.
     pub fn run_as(&self, member: &Member<'_>, plan: JobPlan, events: &mut dyn Events) -> Result<(RunEnd, Option<Run>)> {
         let (group, failover) = (member.group, member.failover.as_ref());
+        group.warm.set_ordinal(group.ordinal);
+        group.ends_preloads.store(false, Ordering::Relaxed);
         failover.into_iter().for_each(|failover| standby::prepare(group, failover));
         let ended = thread::scope(|scope| {
             let [(_checking, end), (_maintaining, maintenance_end), (_loading, loading_end)] = [(); 3].map(|()| mpsc::channel());
@@ -78,6 +81,7 @@ impl Runner<'_> {
                 let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
                 while !loading.is_finished() {
                     events.idle();
+                    group.ends_preloads.store(self.stop.is_requested(), Ordering::Relaxed);
                     group.pause(IDLE_POLL_INTERVAL, &|| loading.is_finished());
                 }
             }
@@ -107,6 +111,7 @@ impl Runner<'_> {
             own.unused_plan = Some(plan);
             let ended = self.run(&mut own, events);
             group.stop_takeovers();
+            group.ends_preloads.store(true, Ordering::Relaxed);
             ended
         });
         // The process may stay up for a long time, unless it was ordered to stop: a rescale may follow that.

@@ -12,6 +12,7 @@ mod standby;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
@@ -66,6 +67,8 @@ pub struct Group {
     /// The current run of this process's own worker.
     own_job: Mutex<Weak<Job>>,
     warm: Arc<WarmState>,
+    /// Set when state that is being loaded in advance will not be needed.
+    ends_preloads: Arc<AtomicBool>,
     /// The checkpoint folders of the lost workers that this process runs.
     volumes: Mutex<BTreeMap<usize, PathBuf>>,
     absent: Absent,
@@ -117,6 +120,7 @@ impl Group {
             takeovers,
             own_job: Mutex::default(),
             warm: Arc::default(),
+            ends_preloads: Arc::default(),
             volumes: Mutex::default(),
             absent: Absent::default(),
             seen: Mutex::new((0, Instant::now())),

@@ -98,7 +98,7 @@ const SUMMARY: &str = "\
   - [Runtime](design/runtime.md)
   - [Several workers](design/cluster.md)
   - [Copies on other workers](design/copies.md)
-  - [State in memory between runs](design/warm-state.md)
+  - [State between runs](design/warm-state.md)
   - [Aggregation](design/aggregation.md)
   - [Windows](design/windows.md)
   - [Joins](design/joins.md)

@@ -201,7 +201,6 @@ impl<'a> Setup<'a> {
         host.set_waiting(None);
         let Located { planner, plan, checkpoints, mirror, repeat, absent } = located?;
         orders.transfer.set_job(planner.clone(), &file.sql);
-        allow_prefetch(&orders.transfer, &plan, budget_bytes);
         for rule in plan.withheld_rules().iter().filter(|_| checkpoints.is_some()) {
             tracing::warn!(version = %plan.version(), withheld_rule = %rule, "resuming with the plan version of the checkpoint");
         }
@@ -210,6 +209,10 @@ impl<'a> Setup<'a> {
             (Some(volume), None) => Checkpoints::Volume(volume),
             (None, _) => Checkpoints::None,
         });
+
+        if ordinal == 0 && orders.transfer.absent().contains_key(&0) {
+            orders.transfer.take_back_pins_soon();
+        }
 
         let checkpoint_interval = checkpoints.is_some().then_some(plan.settings.checkpoint_interval);
         let kept = Planned::kept(&plan.graph);
@@ -234,9 +237,8 @@ impl<'a> Setup<'a> {
             membership.join(host, start, &arguments.work_directory, stored, copies, absent).map_err(one)?;
         }
 
-        let mut options = job_options(&plan, &file.name, cores, file.max_parallelism);
-        (options.checkpoints, options.pin, options.memory_bytes) = (checkpoints, membership.pin, budget_bytes);
-        options.state_directory = options.state_directory.map(|directory| arguments.work_directory.join(directory));
+        let options = JobOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, arguments, cores, budget_bytes) };
+        orders.transfer.set_prefetch_options(options.clone());
         let may_outlive_job =
             |directory: PathBuf| is_remote(&directory) || file.folders.as_ref().is_none_or(|all| all.may_outlive_job(&directory));
         let setup = Self {
@@ -320,15 +322,18 @@ pub(super) fn donate(
 pub(super) fn be_spare(host: &Host, file: &JobFile, arguments: &ServeArgs, orders: &Orders) -> Result<(), Problems> {
     let given = Given { secrets: read_secrets(host, &arguments.secrets_directory, file)?, ..Given::default() };
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
-    allow_prefetch(&orders.transfer, &plan, pod_memory::budget_bytes(&plan, file, machine::memory_available_bytes()));
+    let budget_bytes = pod_memory::budget_bytes(&plan, file, machine::memory_available_bytes());
+    orders.transfer.set_prefetch_options(pod_options(&plan, file, arguments, 1, budget_bytes));
     tracing::info!(job = file.name, "this pod is not a worker yet; waiting for the job to be rescaled");
     stay_idle(host);
     Ok(())
 }
 
-/// State that may spill is always loaded from its files.
-fn allow_prefetch(transfer: &Transfer, plan: &JobPlan, budget_bytes: usize) {
-    transfer.set_prefetch_budget(if plan.settings.state_directory.is_some() { 0 } else { budget_bytes });
+/// The options of a job without checkpoints.
+fn pod_options(plan: &JobPlan, file: &JobFile, arguments: &ServeArgs, cores: usize, memory_bytes: usize) -> JobOptions {
+    let options = job_options(plan, &file.name, cores, file.max_parallelism);
+    let state_directory = options.state_directory.as_ref().map(|directory| arguments.work_directory.join(directory));
+    JobOptions { memory_bytes, state_directory, ..options }
 }
 
 /// Keeps a pod that is not a worker ready, until the process is asked to stop.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_crds::admin::v1::{PrefetchRequest, PrefetchStatus};
 use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::plan::Planner;
+use tiderace_engine::runtime::JobOptions;
 use tiderace_engine::runtime::restore::{ChunkRequest, ExpectedImport};
 
 use super::imports::CHUNK_BYTES_MAX;
@@ -33,8 +34,8 @@ const REQUEST_LIFETIME: Duration = Duration::from_secs(90);
 pub(super) struct Prefetch {
     /// The request, and when it was last made. It is set while the thread runs.
     wanted: Mutex<Option<(PrefetchRequest, Instant)>>,
-    /// The memory for loaded state. Without it, the vnodes are only written to the volume.
-    budget_bytes: OnceLock<usize>,
+    /// The memory and the state directory for loaded state. Without them, the vnodes are only written to the volume.
+    options: OnceLock<JobOptions>,
     /// The running job's planner and statements.
     job: OnceLock<(Planner, String)>,
 }
@@ -55,9 +56,10 @@ struct Source {
 }
 
 impl Transfer {
-    /// Lets this pod load prefetched vnodes into memory.
-    pub fn set_prefetch_budget(&self, bytes: usize) {
-        self.prefetch.budget_bytes.get_or_init(|| bytes);
+    /// Lets this pod load prefetched vnodes.
+    pub fn set_prefetch_options(&self, options: JobOptions) {
+        self.host.warm.set_ordinal(self.ordinal);
+        self.prefetch.options.get_or_init(|| options);
     }
 
     /// Tells the other pods from now on what they will import from this one.
@@ -130,7 +132,8 @@ impl Transfer {
     fn prefetch_pass(&self, sources: &mut Vec<Source>, status: &mut PrefetchStatus, is_wanted: &dyn Fn() -> bool) -> Result<()> {
         let (rescale, absent) = (status.request.clone(), hosts_of(&status.request.absent));
         // A job's only worker always loads its state from its files.
-        let budget_bytes = self.prefetch.budget_bytes.get().copied().filter(|_| rescale.workers > 1).unwrap_or(0);
+        let no_memory = JobOptions { memory_bytes: 0, ..JobOptions::default() };
+        let options = self.prefetch.options.get().filter(|_| rescale.workers > 1).unwrap_or(&no_memory);
         for worker in sources.len()..self.workers {
             sources.push(Source { worker, client: self.peers.client_among(worker, &absent)?, imports: None });
         }
@@ -141,7 +144,7 @@ impl Transfer {
             }
             for (index, import) in imports.iter().flatten().enumerate() {
                 let folder = self.scratch.join(FOLDER).join(format!("{worker}-{index}"));
-                import.prefetch(&self.host.warm, &folder, budget_bytes, &mut |request| {
+                import.prefetch(&self.host.warm, &folder, options, &mut |request| {
                     let chunk = match is_wanted() {
                         true => client.post_for_bytes(routes::RUNNING_VNODES, request, CHUNK_BYTES_MAX),
                         false => Err(Fault::Wait("it is no longer wanted".to_owned())),

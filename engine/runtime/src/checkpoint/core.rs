@@ -18,10 +18,11 @@ use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
 use super::warm::{LastTables, WarmCore};
 use super::{Coordinator, KEPT, NodeState, Share, Start, StartNode, columns};
-use crate::cores::state::{CoreState, store_failed};
+use crate::cores::state::CoreState;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, IoThread};
+use crate::spill::store_failed;
 
 /// Bytes captured at a time, which takes a few microseconds.
 const SLICE_BYTES: usize = 64 << 10;
@@ -144,23 +145,37 @@ fn restore_kept(
     folder: &Path,
     checkpoints: &mut Checkpoints<impl Device>,
     (kept, vnodes): (&Share, u32),
-    shard: &mut Shard,
-    warm: Option<&mut WarmCore>,
+    state: &mut CoreState,
 ) -> Result<Vec<u32>> {
     let tables = checkpoints.load(kept.version).map_err(|e| tables_failed(folder, &e))?;
     if tables.vnode_count() != vnodes {
         return Err(damaged(folder, "", &format!("its tables have {} vnodes instead of {vnodes}", tables.vnode_count())));
     }
     let (has_vnode, mut has_record) = (|vnode| kept.has_vnode(vnode, vnodes), kept.filter(false));
-    if warm.is_some_and(|warm| warm.restore(folder, checkpoints, &tables, shard)) {
+    let (is_warm, shard) = (restore_warm(folder, checkpoints, &tables, state), &mut state.shard);
+    // A pass over ordered tables would hold all that leaves in memory.
+    let reads_ordered = !is_warm || shard.has_device();
+    if is_warm {
+        if reads_ordered {
+            shard.drop_ordered();
+        }
         let is_dropped = Vec::from_iter((0..vnodes).map(|vnode| !has_vnode(vnode)));
         shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
-    } else {
-        let restored = checkpoints.restore_some(&tables, shard, &has_vnode, &mut |table, key| has_record(table, None, key));
+    }
+    if reads_ordered {
+        let is_read = |vnode| !is_warm && has_vnode(vnode);
+        let restored = checkpoints.restore_some(&tables, shard, &is_read, &mut |table, key| has_record(table, None, key));
         restored.map_err(|e| tables_failed(folder, &e))?;
     }
+    shard.failure().map_or(Ok(()), |error| Err(tables_failed(folder, &error.into())))?;
     shard.go_on_from(kept.version);
     Ok((0..vnodes).filter(|vnode| !has_vnode(*vnode)).collect())
+}
+
+/// Makes `state` hold the `tables` in `folder` with the help of what the process has loaded. Returns false if they must be read whole.
+fn restore_warm(folder: &Path, checkpoints: &mut Checkpoints<impl Device>, tables: &Checkpoint, state: &mut CoreState) -> bool {
+    let CoreState { shard, folder: spill, warm, .. } = state;
+    warm.as_mut().is_some_and(|warm| warm.restore(folder, checkpoints, tables, (shard, spill)))
 }
 
 fn complete_note(folder: &Path, tables: &Checkpoint, note: &mut CoreNote, records: u64) -> Result<()> {
@@ -199,14 +214,13 @@ impl CoreFolder {
         core: CoreId,
         state: &mut CoreState,
     ) -> Result<(Self, Option<Restored>)> {
-        let CoreState { shard, warm, .. } = state;
-        let last = warm.as_ref().map(|warm| warm.last.clone()).unwrap_or_default();
+        let last = state.warm.as_ref().map(|warm| warm.last.clone()).unwrap_or_default();
         let directory = &coordinator.directory;
         let folder = directory.folder(core);
         let failed = |e: CheckpointError| tables_failed(&folder, &e);
         let device = open_checkpoint_device(&folder, true).map_err(|e| unusable(&folder, &e))?;
         let mut checkpoints = Checkpoints::open_unchanged(device, KEPT).map_err(failed)?;
-        checkpoints.limit_buffers(shard.budget_bytes() / WRITER_BUFFER_PART);
+        checkpoints.limit_buffers(state.shard.budget_bytes() / WRITER_BUFFER_PART);
         checkpoints.count_blocks_in(control.blocks_read());
         let found = directory.note(core)?;
         let mut version = found.as_ref().map_or(0, |(version, _)| *version);
@@ -214,30 +228,30 @@ impl CoreFolder {
         let (mut is_base, mut dropped, mut restored) = (false, Vec::new(), None);
         let kept = directory.moves().and_then(|moves| moves.cores.get(&core.0)?.kept.as_ref());
         if found.is_none() || directory.staged().is_some() && kept.is_none() {
-            warm.iter_mut().for_each(WarmCore::clear);
+            state.warm.iter_mut().for_each(WarmCore::clear);
         }
         if let Some((_, mut note)) = found {
             if directory.moves().is_some() {
                 if let Some(kept) = kept {
-                    dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), shard, warm.as_mut())?;
+                    dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), state)?;
                     (version, is_base) = (kept.version, true);
                 }
             } else if let Some(staged) = directory.staged() {
                 let folder = staged.join(format!("core-{core}"));
                 let (mut staged, tables) = read_checkpoint(&folder, version).map_err(|e| tables_failed(&folder, &e))?;
                 staged.count_blocks_in(control.blocks_read());
-                restore_tables(&folder, &mut staged, &tables, &mut note, shard)?;
+                restore_tables(&folder, &mut staged, &tables, &mut note, &mut state.shard)?;
             } else {
                 let tables = checkpoints.load(version).map_err(failed)?;
-                if warm.as_mut().is_some_and(|warm| warm.restore(&folder, &mut checkpoints, &tables, shard)) {
-                    complete_note(&folder, &tables, &mut note, shard.records())?;
+                if restore_warm(&folder, &mut checkpoints, &tables, state) {
+                    complete_note(&folder, &tables, &mut note, state.shard.records())?;
                 } else {
-                    restore_tables(&folder, &mut checkpoints, &tables, &mut note, shard)?;
+                    restore_tables(&folder, &mut checkpoints, &tables, &mut note, &mut state.shard)?;
                 }
                 is_base = tables.vnode_count() == vnodes;
                 if is_base {
-                    shard.keep_old_records(warm.is_some());
-                    shard.go_on_from(version);
+                    state.shard.keep_old_records(state.warm.is_some());
+                    state.shard.go_on_from(version);
                     lock(&last)[0] = Some(tables);
                 }
             }

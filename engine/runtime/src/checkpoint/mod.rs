@@ -45,6 +45,7 @@ mod moves;
 mod node_state;
 mod postpone;
 mod prefetched;
+mod preloaded;
 mod publisher;
 mod record;
 pub(crate) mod remote;
@@ -78,6 +79,7 @@ pub use mirror::{CopyScope, Standbys};
 pub(crate) use moves::{CoreMoves, Layout, Moves, PREFIXES, PrefixSet, Share};
 pub(crate) use node_state::NodeState;
 pub(crate) use prefetched::EarlyCopy;
+pub(crate) use preloaded::{Preloaded, expected_bytes};
 pub(crate) use removal::purge_job;
 pub use revisions::remove_finished;
 pub(crate) use shared_position::SharedPosition;
@@ -87,8 +89,8 @@ pub use stats::{CheckpointStats, CompletedCheckpoint};
 pub use stored::StoredCheckpoint;
 pub(crate) use stored::Volume;
 pub use target::{Scratch, Shape, Target, worker_volume};
+pub(crate) use warm::WarmCore;
 pub use warm::WarmState;
-pub(crate) use warm::{WarmCore, expected_bytes};
 
 /// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
 pub(crate) const KEPT: usize = 3;

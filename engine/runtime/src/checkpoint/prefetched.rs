@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use tiderace_base::sync::lock;
-use tiderace_storage::{ImportWriter, LoadedShard};
+use tiderace_storage::ImportWriter;
 
-use super::Share;
+use super::{Preloaded, Share};
 
 #[derive(Debug, Default)]
 pub(crate) struct Prefetched {
     /// By share, without a version.
     copies: Mutex<Vec<(Share, EarlyCopy)>>,
     /// By the folder of a complete import, until its core starts.
-    loaded: Mutex<Vec<(PathBuf, LoadedShard)>>,
+    loaded: Mutex<Vec<(PathBuf, Preloaded)>>,
 }
 
 /// An import that follows the newest checkpoint of a running core.
@@ -23,7 +23,7 @@ pub(crate) struct Prefetched {
 pub(crate) struct EarlyCopy {
     pub writer: ImportWriter,
     /// `None` without the memory for it.
-    pub loaded: Option<LoadedShard>,
+    pub loaded: Option<Preloaded>,
 }
 
 impl Prefetched {
@@ -37,16 +37,16 @@ impl Prefetched {
         lock(&self.copies).extract_if(.., |(of, _)| *of == share).next().map(|(_, copy)| copy)
     }
 
-    pub fn keep_loaded(&self, folder: &Path, loaded: LoadedShard) {
+    pub fn keep_loaded(&self, folder: &Path, loaded: Preloaded) {
         lock(&self.loaded).push((folder.to_owned(), loaded));
     }
 
-    pub fn take_loaded(&self, folder: &Path) -> Option<LoadedShard> {
+    pub fn take_loaded(&self, folder: &Path) -> Option<Preloaded> {
         lock(&self.loaded).extract_if(.., |(of, _)| of == folder).last().map(|(_, loaded)| loaded)
     }
 
     pub fn used_bytes(&self) -> usize {
-        lock(&self.copies).iter().filter_map(|(_, copy)| copy.loaded.as_ref()).map(LoadedShard::used_bytes).sum()
+        lock(&self.copies).iter().filter_map(|(_, copy)| copy.loaded.as_ref()).map(Preloaded::used_bytes).sum()
     }
 
     pub fn clear_copies(&self) {

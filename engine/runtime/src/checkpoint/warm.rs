@@ -1,26 +1,30 @@
-//! State that stays in a process's memory outside a run: that of its own cores, and that of the workers it stands by for.
+//! State that stays loaded in a process outside a run: that of its own cores, and that of the workers it stands by for.
 //!
 //! It is only a cache. A core always loads the checkpoint that its run has chosen, and skips the blocks that it finds here.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use tiderace_base::sync::lock;
-use tiderace_storage::{Checkpoint, Checkpoints, Device, FileName, LoadedShard, Shard, ShardOptions, read_checkpoint};
+use tiderace_storage::{Checkpoint, Checkpoints, Device, FileName, LoadedShard, Shard, read_checkpoint};
 
 use super::prefetched::Prefetched;
+use super::preloaded::{Counted, Preloaded, has_disk_for, needed_bytes};
 use super::savepoint::newest_on_volume;
 use super::tables_failed;
 use crate::error::Result;
 use crate::ids::CoreId;
+use crate::job::options::JobOptions;
+use crate::spill::{SpillFolder, open_shard, remove_leftovers};
 
 /// A standby loads a core if all state then takes at most this percentage of the budget, and drops it above the second.
 const LOADING_PERCENT: usize = 75;
 const KEEPING_PERCENT: usize = 87;
-/// The most that a checkpoint is expected to take in memory, as a percentage of its blocks.
-const LOADED_PERCENT: usize = 150;
+/// A run that ends waits this long for its state directory. A shard whose disk takes longer is not kept.
+const IO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last two checkpoints that a core has restored or written, the newer first.
 pub(super) type LastTables = Arc<Mutex<[Option<Checkpoint>; 2]>>;
@@ -30,13 +34,21 @@ pub(super) type LastTables = Arc<Mutex<[Option<Checkpoint>; 2]>>;
 pub struct WarmState {
     /// By worker and core.
     slots: Mutex<BTreeMap<(usize, CoreId), Arc<Slot>>>,
-    pub(crate) prefetched: Arc<Prefetched>,
+    pub(crate) prefetched: Prefetched,
+    /// The memory that running cores with a state directory leave to preloaded state, and how many cores run.
+    lent_bytes: Arc<AtomicUsize>,
+    running_cores: Arc<AtomicUsize>,
+    /// Spill folders are named by the process's ordinal and a number, as several processes may share a state directory.
+    ordinal: AtomicUsize,
+    folders: AtomicUsize,
+    removed_leftovers: OnceLock<()>,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
     /// Locked while a checkpoint is read into it.
     content: Mutex<Content>,
+    /// With a state directory, the memory that it needs at least.
     used_bytes: AtomicUsize,
     /// What was read to roll it back, for the log.
     read_bytes: AtomicU64,
@@ -48,8 +60,8 @@ enum Content {
     Empty,
     InUse,
     /// As a run has left it.
-    Returned(Shard, LastTables),
-    Loaded(LoadedShard),
+    Returned(Shard, Option<SpillFolder>, LastTables),
+    Loaded(Preloaded),
 }
 
 /// A core's place in the [`WarmState`] during a run.
@@ -58,17 +70,18 @@ pub(crate) struct WarmCore {
     slot: Arc<Slot>,
     found: Content,
     pub(super) last: LastTables,
-    pub(crate) prefetched: Arc<Prefetched>,
+    pub(crate) process: Arc<WarmState>,
+    _running: Counted,
 }
 
 impl Content {
     /// What is closest to checkpoint `version`.
-    fn into_loaded(self, version: u64) -> Option<LoadedShard> {
+    fn into_loaded(self, version: u64) -> Option<Preloaded> {
         match self {
             Self::Empty | Self::InUse => None,
-            Self::Returned(shard, last) => {
+            Self::Returned(shard, folder, last) => {
                 let last = lock(&last).iter().flatten().find(|last| last.version() <= version).cloned();
-                last.map(|last| LoadedShard::rolled_back(shard, last))
+                last.map(|last| LoadedShard::rolled_back(shard, last)).map(|shard| Preloaded::new(shard, folder))
             }
             Self::Loaded(loaded) => Some(loaded),
         }
@@ -76,7 +89,7 @@ impl Content {
 
     /// Whether a core has the shard, or its last checkpoint is still being written.
     fn is_busy(&self) -> bool {
-        matches!(self, Self::InUse) || matches!(self, Self::Returned(_, last) if Arc::strong_count(last) > 1)
+        matches!(self, Self::InUse) || matches!(self, Self::Returned(.., last) if Arc::strong_count(last) > 1)
     }
 }
 
@@ -85,27 +98,73 @@ impl Slot {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Brings the content to a core's tables in `volume`. An empty slot stays so unless they fit into `room_bytes`.
-    /// Returns the bytes read.
-    fn update(&self, volume: &Path, (core, version): (CoreId, u64), room_bytes: usize) -> Result<u64> {
+    /// Brings the content to a core's tables in `volume`, and returns the bytes read. `prepare` gets what is loaded, and returns
+    /// the shard to update, if any.
+    fn update(
+        &self,
+        volume: &Path,
+        (core, version): (CoreId, u64),
+        is_cancelled: Arc<AtomicBool>,
+        prepare: impl FnOnce(Option<Preloaded>, &Checkpoint) -> Result<Option<Preloaded>>,
+    ) -> Result<u64> {
         let mut content = lock(&self.content);
         if content.is_busy() {
             return Ok(0);
         }
         let folder = volume.join(format!("core-{core}"));
         let (mut checkpoints, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
-        let fits = expected_bytes(&tables) < room_bytes;
-        let empty = || fits.then(|| LoadedShard::new(ShardOptions { budget_bytes: room_bytes }));
-        let loaded = std::mem::take(&mut *content).into_loaded(tables.version()).or_else(empty);
-        let updated = loaded.map(|loaded| loaded.update(&mut checkpoints, &tables)).transpose();
-        self.used_bytes.store(updated.iter().flatten().map(|(loaded, _)| loaded.used_bytes()).sum(), Ordering::Relaxed);
-        let Some((loaded, read_bytes)) = updated.map_err(|error| tables_failed(&folder, &error))? else { return Ok(0) };
+        checkpoints.cancel_by(is_cancelled);
+        let update = |loaded: Preloaded| {
+            loaded.update(|shard| shard.update(&mut checkpoints, &tables)).map_err(|error| tables_failed(&folder, &error))
+        };
+        let loaded = prepare(std::mem::take(&mut *content).into_loaded(tables.version()), &tables);
+        let updated = loaded.and_then(|loaded| loaded.map(update).transpose());
+        let bytes =
+            |loaded: &Preloaded| if loaded.directory().is_some() { needed_bytes(&tables, true) } else { loaded.used_bytes() };
+        self.used_bytes.store(updated.iter().flatten().map(|(loaded, _)| bytes(loaded)).sum(), Ordering::Relaxed);
+        let Some((loaded, read_bytes)) = updated? else { return Ok(0) };
         *content = Content::Loaded(loaded);
         Ok(read_bytes)
     }
 }
 
 impl WarmState {
+    /// Sets the worker whose process this is.
+    pub fn set_ordinal(&self, ordinal: usize) {
+        self.ordinal.store(ordinal, Ordering::Relaxed);
+    }
+
+    /// An empty shard that may outlast a run.
+    fn open_shard(&self, options: &JobOptions, core: CoreId) -> Result<(Shard, Option<SpillFolder>)> {
+        let prefix = format!("worker-{}-", self.ordinal.load(Ordering::Relaxed));
+        if options.state_directory.is_some() {
+            self.removed_leftovers.get_or_init(|| remove_leftovers(options, &prefix));
+        }
+        open_shard(options, core, &format!("{prefix}core-{core}-{}", self.folders.fetch_add(1, Ordering::Relaxed)))
+    }
+
+    /// Prepares `loaded` for `tables`, or makes an empty shard if they fit into the memory and the state directory of `options`.
+    pub(crate) fn preload(
+        &self,
+        loaded: Option<Preloaded>,
+        (core, tables): (CoreId, &Checkpoint),
+        options: &JobOptions,
+        empty: fn(Shard) -> LoadedShard,
+    ) -> Result<Option<Preloaded>> {
+        let has_disk = options.state_directory.iter().all(|directory| has_disk_for(directory, tables, loaded.is_some()));
+        let is_new = has_disk && loaded.is_none() && self.has_room(tables, options);
+        let new = is_new.then(|| self.open_shard(options, core)).transpose()?;
+        let mut loaded = loaded.filter(|_| has_disk).or(new.map(|(shard, folder)| Preloaded::new(empty(shard), folder)));
+        loaded.iter_mut().for_each(|loaded| loaded.borrow_memory(&self.lent_bytes, tables));
+        Ok(loaded)
+    }
+
+    /// Whether `tables` may be loaded though no core needs them yet.
+    pub(crate) fn has_room(&self, tables: &Checkpoint, options: &JobOptions) -> bool {
+        let used_bytes = self.used_bytes(|_| true) + self.prefetched.used_bytes();
+        used_bytes + needed_bytes(tables, options.state_directory.is_some()) < options.memory_bytes / 100 * LOADING_PERCENT
+    }
+
     fn slot(&self, worker: usize, core: CoreId) -> Arc<Slot> {
         lock(&self.slots).entry((worker, core)).or_default().clone()
     }
@@ -115,16 +174,13 @@ impl WarmState {
         lock(&self.slots).iter().filter(|((worker, _), _)| is_counted(*worker)).map(|(_, slot)| slot.used_bytes()).sum()
     }
 
-    /// Loads the newest checkpoint in a copy of a worker's volume, for as many cores as `budget_bytes` has room.
-    pub fn follow(&self, worker: usize, volume: &Path, budget_bytes: usize) -> Result<()> {
+    /// Loads the newest checkpoint in a copy of a worker's volume, for as many cores as the process's memory in `options` has room.
+    /// Fails soon after `is_cancelled` is set.
+    pub fn follow(&self, worker: usize, volume: &Path, options: &JobOptions, is_cancelled: &Arc<AtomicBool>) -> Result<()> {
         newest_tables(worker, volume)?.into_iter().try_for_each(|(core, version)| {
-            self.slot(worker, core).update(volume, (core, version), self.room_bytes(budget_bytes)).map(drop)
+            let prepare = |loaded, tables: &Checkpoint| self.preload(loaded, (core, tables), options, LoadedShard::new);
+            self.slot(worker, core).update(volume, (core, version), is_cancelled.clone(), prepare).map(drop)
         })
-    }
-
-    /// How much more state may be loaded that no core needs yet.
-    pub(crate) fn room_bytes(&self, budget_bytes: usize) -> usize {
-        (budget_bytes / 100 * LOADING_PERCENT).saturating_sub(self.used_bytes(|_| true) + self.prefetched.used_bytes())
     }
 
     /// Frees what was fetched for a rescale, but has become none of its imports.
@@ -162,21 +218,18 @@ impl WarmState {
         if matches!(*lock(&slot.content), Content::Returned(..)) {
             // The run reports what is wrong with the volume.
             let own = newest_tables(worker, volume).unwrap_or_default().into_iter().find(|(of, _)| *of == core);
-            slot.read_bytes.fetch_add(own.and_then(|own| slot.update(volume, own, 0).ok()).unwrap_or(0), Ordering::Relaxed);
+            let read_bytes = own.and_then(|own| slot.update(volume, own, Arc::default(), |loaded, _| Ok(loaded)).ok());
+            slot.read_bytes.fetch_add(read_bytes.unwrap_or(0), Ordering::Relaxed);
         }
     }
 
     /// Takes what there is for a core. Waits for a checkpoint that is being read into it.
-    pub(crate) fn take(&self, worker: usize, core: CoreId) -> WarmCore {
+    pub(crate) fn take(self: &Arc<Self>, worker: usize, core: CoreId) -> WarmCore {
         let slot = self.slot(worker, core);
         let found = std::mem::replace(&mut *lock(&slot.content), Content::InUse);
-        WarmCore { core, slot, found, last: LastTables::default(), prefetched: self.prefetched.clone() }
+        let _running = Counted::new(&self.running_cores, 1);
+        WarmCore { core, slot, found, last: LastTables::default(), process: self.clone(), _running }
     }
-}
-
-/// The memory that a checkpoint takes at most when it is loaded.
-pub(crate) fn expected_bytes(tables: &Checkpoint) -> usize {
-    tables.block_bytes() as usize / 100 * LOADED_PERCENT
 }
 
 /// A worker's cores, each with the version of its tables.
@@ -186,27 +239,40 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 }
 
 impl WarmCore {
-    /// Makes `shard` hold the `tables` in `folder` with the help of what was found. Returns false if they must be read whole.
+    /// The empty shard that the core starts with.
+    pub(crate) fn open_shard(&self, options: &JobOptions) -> Result<(Shard, Option<SpillFolder>)> {
+        self.process.open_shard(options, self.core)
+    }
+
+    /// Replaces an empty shard and its folder by what was found, brought to the `tables` in `folder`. Returns false if it can't.
     pub(super) fn restore(
         &mut self,
         folder: &Path,
         checkpoints: &mut Checkpoints<impl Device>,
         tables: &Checkpoint,
-        shard: &mut Shard,
+        (shard, spill): (&mut Shard, &mut Option<SpillFolder>),
     ) -> bool {
         // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
         let has_file = |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
         let found = Some(std::mem::take(&mut self.found)).filter(|_| tables.files().iter().all(has_file));
-        let Some(loaded) = found.and_then(|found| found.into_loaded(tables.version())) else {
+        let spills_alike = |loaded: &Preloaded| loaded.directory() == spill.as_ref().and_then(|spill| spill.path.parent());
+        let Some(mut loaded) = found.and_then(|found| found.into_loaded(tables.version())).filter(spills_alike) else {
             // The state of other workers makes room for it.
-            self.set_used_bytes(expected_bytes(tables));
+            self.set_used_bytes(needed_bytes(tables, spill.is_some()));
             return false;
         };
-        match loaded.update(checkpoints, tables) {
+        loaded.set_budget(shard.budget_bytes());
+        match loaded.update(|loaded| loaded.update(checkpoints, tables)) {
             Ok((loaded, read_bytes)) => {
                 let read_bytes = read_bytes + self.slot.read_bytes.swap(0, Ordering::Relaxed);
                 tracing::info!(core = self.core.0, records = tables.records(), read_bytes, "resuming from the state in memory");
-                *shard = loaded.into_shard(ShardOptions { budget_bytes: shard.budget_bytes() });
+                let (loaded, mut kept) = loaded.into_parts();
+                *shard = loaded;
+                if let Some((kept, unused)) = kept.as_mut().zip(spill.as_ref()) {
+                    kept.pressure = unused.pressure.clone();
+                    shard.set_pressure_gauge(unused.pressure.clone());
+                }
+                *spill = kept;
                 true
             }
             Err(error) => {
@@ -221,14 +287,31 @@ impl WarmCore {
         self.found = Content::Empty;
     }
 
-    pub(crate) fn set_used_bytes(&self, bytes: usize) {
+    fn set_used_bytes(&self, bytes: usize) {
         self.slot.used_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Records how much memory the core's shard needs.
+    pub(crate) fn note_memory(&self, shard: &Shard) {
+        self.set_used_bytes(if shard.has_device() { shard.needed_budget_bytes() } else { shard.used_bytes() });
+    }
+
+    /// What was last [recorded](Self::note_memory).
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.slot.used_bytes()
+    }
+
+    /// This core's part of the memory that preloaded state borrows.
+    pub(crate) fn lent_bytes(&self) -> usize {
+        self.process.lent_bytes.load(Ordering::Relaxed) / self.process.running_cores.load(Ordering::Relaxed).max(1)
+    }
+
     /// Keeps the core's shard for the next run.
-    pub(crate) fn keep(mut self, shard: Shard) {
-        self.set_used_bytes(shard.used_bytes());
-        self.found = Content::Returned(shard, self.last.clone());
+    pub(crate) fn keep(mut self, mut shard: Shard, folder: Option<SpillFolder>) {
+        self.note_memory(&shard);
+        let is_usable = shard.finish_io(IO_TIMEOUT).is_ok();
+        let returned = Content::Returned(shard, folder, self.last.clone());
+        self.found = if is_usable { returned } else { Content::Empty };
     }
 }
 
@@ -245,25 +328,61 @@ impl Drop for WarmCore {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use tiderace_storage::{Image, TableId, open_device};
+    use tiderace_storage::{Image, ShardOptions, TableId, open_device};
 
     use super::*;
+    use crate::cores::state::CoreState;
 
-    #[test]
-    fn the_state_of_others_takes_only_memory_that_running_cores_leave() {
+    /// With a checkpoint of core 1.
+    fn volume() -> tempfile::TempDir {
         let (volume, mut shard) = (tempfile::tempdir().unwrap(), Shard::new(ShardOptions { budget_bytes: usize::MAX }));
         (0..1000_u64).for_each(|key| _ = shard.point(TableId(1), 8).put(key, &key.to_le_bytes(), &[0; 8]));
         let (device, _) = open_device(&volume.path().join("core-1"), false).unwrap();
         Checkpoints::open(device, 2).unwrap().commit(1, &Image::of(&shard, 4), b"").unwrap();
-        let (warm, budget_bytes) = (WarmState::default(), 1_000_000);
-        let load = |room_bytes| warm.slot(1, CoreId(1)).update(volume.path(), (CoreId(1), 1), room_bytes).unwrap();
+        volume
+    }
+
+    fn load(warm: &WarmState, volume: &Path, options: &JobOptions) -> u64 {
+        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, (CoreId(1), tables), options, LoadedShard::new);
+        warm.slot(1, CoreId(1)).update(volume, (CoreId(1), 1), Arc::default(), prepare).unwrap()
+    }
+
+    #[test]
+    fn the_state_of_others_takes_only_memory_that_running_cores_leave() {
+        let volume = volume();
+        let (warm, budget_bytes) = (Arc::<WarmState>::default(), 1_000_000);
+        let load = |memory_bytes| load(&warm, volume.path(), &JobOptions { memory_bytes, ..JobOptions::default() });
         assert_eq!(load(30_000), 0);
         let own = warm.take(0, CoreId(0));
         for (own_bytes, followed, is_kept) in [(500_000, &[1][..], true), (860_000, &[1], false), (0, &[], false)] {
-            load(budget_bytes);
+            load(2 * budget_bytes);
             own.set_used_bytes(own_bytes);
             warm.trim(&[0], followed, budget_bytes);
             assert_eq!(warm.used_bytes(|worker| worker == 1) > 0, is_kept, "{own_bytes}");
         }
+    }
+
+    #[test]
+    fn a_core_with_a_state_directory_lends_memory_for_the_state_of_others() {
+        let (volume, warm, memory_bytes) = (volume(), Arc::<WarmState>::default(), 64 << 20);
+        let directory = volume.path().join("state");
+        let options = JobOptions { memory_bytes, cores: 1, state_directory: Some(directory.clone()), ..JobOptions::default() };
+        std::fs::create_dir_all(directory.join("worker-0-core-5-9")).unwrap();
+        let mut own = CoreState::open_warm(&options, warm.take(0, CoreId(0))).unwrap();
+        let mut budget_and_folders = || {
+            assert!(own.settle(0).unwrap());
+            (own.shard.budget_bytes(), std::fs::read_dir(&directory).unwrap().count())
+        };
+        assert!(load(&warm, volume.path(), &options) > 0);
+        let lent_bytes = warm.used_bytes(|worker| worker == 1);
+        assert!(lent_bytes > 4 << 20);
+        assert_eq!(budget_and_folders(), (memory_bytes - lent_bytes, 2));
+        warm.clear();
+        assert_eq!(budget_and_folders(), (memory_bytes, 1));
+
+        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, (CoreId(1), tables), &options, LoadedShard::new);
+        let cancelled = warm.slot(1, CoreId(1)).update(volume.path(), (CoreId(1), 1), Arc::new(true.into()), prepare);
+        assert!(cancelled.unwrap_err().message.contains("cancelled"));
+        assert_eq!(budget_and_folders(), (memory_bytes, 1));
     }
 }

@@ -4,17 +4,18 @@ use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use tiderace_storage::{LoadedShard, ShardOptions, read_import};
+use tiderace_storage::read_import;
 
 use super::CorePlan;
-use super::state::{BUDGET_BYTES_MIN, CoreState};
-use crate::checkpoint::{Catalog, Moves, NodeState, PrefixSet, damaged, expected_bytes, tables_failed};
+use super::state::CoreState;
+use crate::checkpoint::{Catalog, Moves, NodeState, PrefixSet, Preloaded, damaged, expected_bytes, tables_failed};
 use crate::error::Result;
 use crate::graph::Role;
 use crate::ids::CoreId;
 use crate::job::control::at_node;
 use crate::job::options::JobOptions;
 use crate::operators::Operator;
+use crate::spill::BUDGET_BYTES_MIN;
 use crate::state::{Redistribution, StatePart, TableIds};
 
 /// An import is loaded beside the core's state, in this part of its budget. A larger one spills.
@@ -38,7 +39,7 @@ pub(super) fn merge(
         let folder = Moves::folder(volume, core, index);
         let notes = moves.sources.get(&share.core).ok_or_else(|| damaged(&folder, "", "its start doesn't describe it"))?;
         let mut stored = Vec::from_iter(notes.iter().cloned().map(NodeState::from));
-        let loaded = warm.as_ref().and_then(|warm| warm.prefetched.take_loaded(&folder));
+        let loaded = warm.as_ref().and_then(|warm| warm.process.prefetched.take_loaded(&folder));
         let [mut import, mut others] = load(plan, &folder, loaded, core, shard.budget_bytes() / IMPORT_BUDGET_PART)?;
         catalog.restore_paired(&stored, &moves.origins, &mut import.shard)?;
 
@@ -73,32 +74,31 @@ pub(super) fn merge(
 
 /// The records of an import, and an empty shard for those that turn out to be another core's. `loaded` has the records as
 /// they were before the rescale.
-fn load(
-    plan: &CorePlan,
-    folder: &Path,
-    loaded: Option<LoadedShard>,
-    core: CoreId,
-    budget_bytes: usize,
-) -> Result<[CoreState; 2]> {
+fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId, budget_bytes: usize) -> Result<[CoreState; 2]> {
     let (mut checkpoints, tables) = read_import(folder).map_err(|error| tables_failed(folder, &error))?;
     checkpoints.count_blocks_in(plan.control.blocks_read());
     let budget_bytes = budget_bytes.max(BUDGET_BYTES_MIN);
     let directory = plan.options.state_directory.as_deref().unwrap_or(folder);
     let open = |memory_bytes: usize, index: u16| {
-        // What is in memory already stays there, but the records of other cores may be as many.
-        let may_spill = expected_bytes(&tables) > budget_bytes && (loaded.is_none() || index > 0);
-        let state_directory = may_spill.then(|| directory.to_owned());
+        let state_directory = (expected_bytes(&tables) > budget_bytes).then(|| directory.to_owned());
         // Numbered from the top, so that the spill folders are apart from those of the job's cores.
         let id = CoreId(u16::MAX - 2 * core.0 - index);
         CoreState::open(&JobOptions { memory_bytes, cores: 1, state_directory, ..plan.options.clone() }, id)
     };
-    let (mut import, others) = (open(budget_bytes, 0)?, open((budget_bytes / OTHERS_BUDGET_PART).max(BUDGET_BYTES_MIN), 1)?);
-    let restored = match loaded {
-        Some(loaded) => loaded.update(&mut checkpoints, &tables).map(|(loaded, read_bytes)| {
-            tracing::info!(core = core.0, read_bytes, "merging vnodes that are in memory");
-            import.shard = loaded.into_shard(ShardOptions { budget_bytes: usize::MAX });
-        }),
-        None => checkpoints.restore_some(&tables, &mut import.shard, &|_| true, &mut |_, _| true),
+    let others = open((budget_bytes / OTHERS_BUDGET_PART).max(BUDGET_BYTES_MIN), 1)?;
+    let import = match loaded {
+        Some(mut loaded) => {
+            // What is in memory already stays there.
+            loaded.set_budget(if loaded.directory().is_some() { budget_bytes.max(loaded.used_bytes()) } else { usize::MAX });
+            loaded.update(|shard| shard.update(&mut checkpoints, &tables)).map(|(loaded, read_bytes)| {
+                tracing::info!(core = core.0, read_bytes, "merging vnodes that are in memory");
+                CoreState::of(loaded.into_parts())
+            })
+        }
+        None => {
+            let mut import = open(budget_bytes, 0)?;
+            checkpoints.restore_some(&tables, &mut import.shard, &|_| true, &mut |_, _| true).map(|()| import)
+        }
     };
-    restored.map(|()| [import, others]).map_err(|error| tables_failed(folder, &error))
+    import.map(|import| [import, others]).map_err(|error| tables_failed(folder, &error))
 }

@@ -75,8 +75,8 @@ pub(crate) struct LoadedCore {
 
 impl LoadedCore {
     pub fn load(plan: &CorePlan, id: CoreId, warm: Option<WarmCore>) -> Result<Self> {
-        let mut state = CoreState::open(&plan.options, id)?;
-        state.warm = warm;
+        let mut state =
+            warm.map_or_else(|| CoreState::open(&plan.options, id), |warm| CoreState::open_warm(&plan.options, warm))?;
         let open = |coordinator| CoreFolder::open(coordinator, &plan.control, id, &mut state);
         let (folder, restored) = plan.checkpoints.as_ref().map(open).transpose()?.unzip();
         let (operators, catalog) = make_operators(&plan.graph, id)?;
@@ -92,7 +92,7 @@ impl LoadedCore {
         if let Some((moves, nodes)) = plan.checkpoints.as_deref().and_then(Coordinator::moves).zip(this.saved.as_mut()) {
             import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state)?;
         }
-        this.state.warm.iter().for_each(|warm| warm.set_used_bytes(this.state.shard.used_bytes()));
+        this.state.warm.iter().for_each(|warm| warm.note_memory(&this.state.shard));
         this.checkpoints = folder.map(|folder| folder.start(&plan.control)).transpose()?;
         Ok(this)
     }

@@ -33,13 +33,13 @@ use crate::connect::ConnectorStatus;
 use crate::cores::affinity::cpus_for;
 use crate::cores::alignment::Alignment;
 use crate::cores::inline::InlineCore;
-use crate::cores::state::BUDGET_BYTES_MIN;
 use crate::cores::thread::CoreThread;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::exchange::{Credits, Links};
 use crate::feed::ViewFeed;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
+use crate::spill::BUDGET_BYTES_MIN;
 
 /// A running job, or one worker's share of one run of it. All methods may be called from any thread. Dropping it aborts what
 /// still runs.
@@ -164,7 +164,7 @@ impl Job {
         self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
         let gate = Arc::<Gate>::default();
         let mut cpus = cpus_for(&options, tuning, placement.worker).into_iter();
-        let warm = peer.and_then(|worker| worker.warm.clone()).filter(|_| options.state_directory.is_none());
+        let warm = peer.and_then(|worker| worker.warm.clone());
         let warm = warm.zip(directory.as_ref().map(|directory| directory.path().to_owned()));
         for links in Links::mesh(placement, &credits, &control, remote) {
             let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());

@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tiderace_storage::{ImportWriter, LoadedShard, ShardOptions, create_directory, export_chunk, export_manifest};
+use tiderace_storage::{ImportWriter, LoadedShard, create_directory, export_chunk, export_manifest};
 
-use crate::checkpoint::{EarlyCopy, Moves, Share, Start, WarmState, expected_bytes, tables_failed, unusable};
+use crate::checkpoint::{EarlyCopy, Moves, Share, Start, WarmState, tables_failed, unusable};
 use crate::error::Result;
+use crate::ids::CoreId;
+use crate::job::options::JobOptions;
 
 /// Records that a core needs from a stored core.
 #[derive(Clone, Debug)]
@@ -64,19 +66,20 @@ impl Import {
 }
 
 impl ExpectedImport {
-    /// Brings the copy in `folder` up to the newest checkpoint, and loads it if all state in `warm` then fits into `budget_bytes`.
+    /// Brings the copy in `folder` up to the newest checkpoint, and loads it if all state in `warm` then fits into the memory of `options`.
     /// After an error, the next call goes on with the blocks that have arrived.
-    pub fn prefetch(&self, warm: &WarmState, folder: &Path, budget_bytes: usize, read: Read<'_>) -> Result<()> {
+    pub fn prefetch(&self, warm: &WarmState, folder: &Path, options: &JobOptions, read: Read<'_>) -> Result<()> {
         let failed = |error| tables_failed(folder, &error);
         let mut copy = warm.prefetched.take(&self.0).map_or_else(|| clear(folder).map(|()| EarlyCopy::new(folder)), Ok)?;
         let followed = follow(&mut copy.writer, &self.0, folder, read);
         if followed.is_ok() {
             // A copy whose sync has failed is not kept.
             copy.writer.sync().map_err(failed)?;
-            let fits = expected_bytes(&copy.writer.checkpoint().map_err(failed)?) < warm.room_bytes(budget_bytes);
-            let empty = || LoadedShard::for_import(ShardOptions { budget_bytes });
-            let loaded = copy.loaded.take().filter(|_| fits).or_else(|| fits.then(empty));
-            copy.loaded = loaded.map(|loaded| copy.writer.load(loaded)).transpose().map_err(failed)?;
+            let tables = copy.writer.checkpoint().map_err(failed)?;
+            let loaded = copy.loaded.take().filter(|_| warm.has_room(&tables, options));
+            let loaded = warm.preload(loaded, (CoreId(self.0.core as u16), &tables), options, LoadedShard::for_import)?;
+            let updated = loaded.map(|loaded| loaded.update(|shard| copy.writer.load(shard))).transpose().map_err(failed)?;
+            copy.loaded = updated.map(|(loaded, _)| loaded);
         }
         warm.prefetched.keep(&self.0, copy);
         followed.map(drop)

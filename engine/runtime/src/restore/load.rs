@@ -8,7 +8,7 @@ use super::{Scratch, StoredCheckpoint};
 use crate::checkpoint::{Catalog, CoreNote, NodeState, restore_tables, tables_failed};
 use crate::connect::Position;
 use crate::cores::make_operators;
-use crate::cores::state::{BUDGET_BYTES_MIN, CoreState};
+use crate::cores::state::CoreState;
 use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::graph::{Graph, Role};
@@ -16,6 +16,7 @@ use crate::ids::{CoreId, NodeId};
 use crate::job::control::at_node;
 use crate::job::options::JobOptions;
 use crate::operators::Operator;
+use crate::spill::BUDGET_BYTES_MIN;
 use crate::state::TableIds;
 
 /// Names the spill folder of a stored core, apart from those of the job's cores.

@@ -192,9 +192,9 @@ impl ImportWriter {
     }
 
     /// Brings a shard from [`LoadedShard::for_import`] up to date with the copy.
-    pub fn load(&self, loaded: LoadedShard) -> Result<LoadedShard, CheckpointError> {
+    pub fn load(&self, loaded: LoadedShard) -> Result<(LoadedShard, u64), CheckpointError> {
         let mut checkpoints = Checkpoints::list(ReadOnlyDevice::open(&self.folder)?, 2)?;
-        loaded.update(&mut checkpoints, &self.checkpoint()?).map(|(loaded, _)| loaded)
+        loaded.update(&mut checkpoints, &self.checkpoint()?)
     }
 
     /// Completes the copy, durably.
@@ -286,11 +286,11 @@ mod tests {
         };
         let mut writer = ImportWriter::new(&early);
         writer.sync().unwrap();
-        let mut loaded = Some(LoadedShard::for_import(ShardOptions { budget_bytes: usize::MAX }));
+        let mut loaded = Some(LoadedShard::for_import(Shard::new(ShardOptions { budget_bytes: usize::MAX })));
         let mut model = write(&from, rounds, &mut |version| {
             if followed >> (version - 1) & 1 == 1 && version < rounds.len() as u64 {
                 follow(&mut writer);
-                loaded = Some(writer.load(loaded.take().unwrap()).unwrap());
+                loaded = Some(writer.load(loaded.take().unwrap()).unwrap().0);
             }
         });
         writer.move_to(&to).unwrap();
@@ -303,7 +303,7 @@ mod tests {
         copies.restore_some(&copy, &mut read, &|_| true, &mut |_, _| true).unwrap();
         let (loaded, _) = loaded.unwrap().update(&mut copies, &copy).unwrap();
         model.retain(|(table, key), _| is_wanted(*key) && (*table == ORDERED || has_vnode(vnode_of(hash(*key), VNODES))));
-        for mut shard in [read, loaded.into_shard(ShardOptions { budget_bytes: usize::MAX })] {
+        for mut shard in [read, loaded.into_shard()] {
             assert_eq!(shard.records(), model.len() as u64);
             for ((table, key), value) in model.iter().filter(|((table, _), _)| *table != ORDERED) {
                 assert_eq!(shard.point(*table, 0).get(hash(*key), &key.to_be_bytes()), Some(value.as_slice()));

@@ -1,4 +1,4 @@
-//! A checkpoint in memory, which becomes another by reading only the blocks in which they differ.
+//! A loaded checkpoint, which becomes another by reading only the blocks in which they differ.
 //!
 //! Blocks are compared by place and checksum, so the two checkpoints may be in different folders, and need not be related.
 
@@ -10,10 +10,10 @@ use super::format::{BlockLocation, SectionKind, manifest_name, read_payload};
 use super::restore::Restore;
 use super::{Checkpoint, CheckpointError, Checkpoints, Part, damaged, vnode_of};
 use crate::device::Device;
-use crate::point::PointTable;
-use crate::shard::{Dropped, Shard, ShardOptions, TableId};
+use crate::page_store::DEVICE_TIMEOUT;
+use crate::shard::{Dropped, Shard, TableId};
 
-/// A shard in memory that nobody uses, and the checkpoint that it holds.
+/// A shard that nobody uses, and the checkpoint that it holds.
 #[derive(Debug)]
 pub struct LoadedShard {
     shard: Shard,
@@ -33,16 +33,16 @@ struct Difference {
 }
 
 impl LoadedShard {
-    /// It holds nothing.
+    /// It holds nothing. `shard` must be new; it may have a device.
     #[must_use]
-    pub fn new(options: ShardOptions) -> Self {
-        Self { shard: Shard::new(options), held: None, dropped: Dropped::default(), is_import: false, has_lost_keys: false }
+    pub fn new(shard: Shard) -> Self {
+        Self { shard, held: None, dropped: Dropped::default(), is_import: false, has_lost_keys: false }
     }
 
     /// Like [`new`](Self::new), for the copy of an [`ImportWriter`](super::ImportWriter).
     #[must_use]
-    pub fn for_import(options: ShardOptions) -> Self {
-        Self { is_import: true, ..Self::new(options) }
+    pub fn for_import(shard: Shard) -> Self {
+        Self { is_import: true, ..Self::new(shard) }
     }
 
     /// Undoes the changes of `shard` since `checkpoint`, which it has written or was restored from. Tables that have not
@@ -51,8 +51,8 @@ impl LoadedShard {
     #[must_use]
     pub fn rolled_back(mut shard: Shard, checkpoint: Checkpoint) -> Self {
         match shard.roll_back(checkpoint.version(), checkpoint.records()) {
-            Some(dropped) => Self { shard, held: Some(checkpoint), dropped, is_import: false, has_lost_keys: false },
-            None => Self::new(ShardOptions { budget_bytes: shard.budget_bytes() }),
+            Some(dropped) => Self { held: Some(checkpoint), dropped, ..Self::new(shard) },
+            None => Self::new(shard),
         }
     }
 
@@ -62,10 +62,15 @@ impl LoadedShard {
         self.shard.used_bytes()
     }
 
+    /// See [`Shard::set_budget`]. The next [`update`](Self::update) ends within it.
+    pub fn set_budget(&mut self, bytes: usize) {
+        self.shard.set_budget(bytes);
+    }
+
     /// The shard, as [`Checkpoints::restore`] would leave it. Call [`update`](Self::update) first.
     #[must_use]
-    pub fn into_shard(mut self, options: ShardOptions) -> Shard {
-        self.shard.set_options(options);
+    pub fn into_shard(mut self) -> Shard {
+        self.shard.reset_store_counts();
         self.shard
     }
 
@@ -85,7 +90,7 @@ impl LoadedShard {
         let replaced = Vec::from_iter(held.keys().filter(is_replaced).copied());
         // Removing a record costs more than loading one.
         let bytes = if 3 * replaced.len() >= held.len() {
-            shard = Shard::new(ShardOptions { budget_bytes: shard.budget_bytes() });
+            shard.retain_tables(false, |_| false);
             checkpoints.restore_some(next, &mut shard, &|_| true, &mut |_, _| true).map(|()| next.block_bytes())?
         } else {
             let reread = read_tables_again(checkpoints, &mut shard, next, &parts, dropped.point)?;
@@ -96,14 +101,17 @@ impl LoadedShard {
             let mut added = add_blocks(checkpoints, &mut shard, next, parts.values())?;
             if !overwritten.is_empty() && shard.records() != next.records() {
                 has_lost_keys = true;
-                shard.retain_tables(true, |_, table| {
-                    remove_vnodes(table, next.vnode_count(), &overwritten.iter().copied().collect());
-                    true
-                });
+                for id in point_ids(&shard) {
+                    remove_vnodes(&mut shard, id, next.vnode_count(), &overwritten.iter().copied().collect());
+                }
+                shard.retain_tables(true, |_| true);
                 added += add_blocks(checkpoints, &mut shard, next, overwritten.iter().filter_map(|part| parts.get(part)))?;
             }
             reread + added
         };
+        shard.make_room()?;
+        // Another thread may go on with it.
+        shard.finish_io(DEVICE_TIMEOUT)?;
         if shard.records() != next.records() && !is_import {
             let because = format!("found {} records, expected {}", shard.records(), next.records());
             return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
@@ -141,7 +149,7 @@ fn read_tables_again(
     if tables.is_empty() {
         return Ok(0);
     }
-    shard.retain_tables(true, |id, _| !tables.contains(&id));
+    shard.retain_tables(true, |id| !tables.contains(&id));
     let mut restore = Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true);
     restore.only = Some(tables);
     let loaded = kept(parts).map(|(_, of)| &of.blocks[..of.loaded]);
@@ -167,22 +175,25 @@ fn remove_outdated(
         read.ok_or_else(|| damaged(location, "has invalid records"))
     })?;
     let kept_count = kept(parts).count();
-    shard.retain_tables(parts.get(&Part::Ordered).is_some_and(|of| of.loaded > 0), |id, table| {
+    let keeps_ordered = parts.get(&Part::Ordered).is_some_and(|of| of.loaded > 0);
+    shard.retain_tables(keeps_ordered, |id| cleared.get(&id).map_or(0, HashSet::len) < kept_count);
+    for id in point_ids(shard) {
         let mut outdated = cleared.remove(&id).unwrap_or_default();
-        if outdated.len() == kept_count {
-            return false;
-        }
         outdated.extend(replaced);
-        remove_vnodes(table, vnode_count, &outdated);
-        true
-    });
+        remove_vnodes(shard, id, vnode_count, &outdated);
+    }
+    shard.retain_tables(true, |_| true);
     Ok(())
 }
 
-fn remove_vnodes(table: &mut PointTable, vnode_count: u32, vnodes: &HashSet<Part>) {
+fn point_ids(shard: &Shard) -> Vec<TableId> {
+    shard.point_tables().into_iter().map(|(id, _)| id).collect()
+}
+
+fn remove_vnodes(shard: &mut Shard, table: TableId, vnode_count: u32, vnodes: &HashSet<Part>) {
     if !vnodes.is_empty() {
         let is_removed = Vec::from_iter((0..vnode_count).map(|vnode| vnodes.contains(&Part::Vnode(vnode))));
-        table.remove_by_hash(|hash| is_removed[vnode_of(hash, vnode_count) as usize]);
+        shard.remove_by_hash(table, &|hash| is_removed[vnode_of(hash, vnode_count) as usize]);
     }
 }
 
@@ -193,6 +204,7 @@ fn add_blocks<'a>(
     parts: impl Iterator<Item = &'a Difference>,
 ) -> Result<u64, CheckpointError> {
     let (mut restore, mut bytes) = (Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true), 0);
+    restore.overwrites = true;
     for blocks in parts.map(|of| &of.blocks[of.loaded..]) {
         checkpoints.restore_part(blocks, shard, &mut restore)?;
         bytes += size_of_blocks(blocks);

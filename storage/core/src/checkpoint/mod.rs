@@ -20,7 +20,7 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -109,6 +109,9 @@ pub enum CheckpointError {
     /// The device of a shard's pages has failed.
     #[error(transparent)]
     Store(#[from] crate::page_store::StoreError),
+    /// See [`Checkpoints::cancel_by`].
+    #[error("reading the checkpoint was cancelled")]
+    Cancelled,
     /// Another checkpoint is in progress.
     #[error("checkpoint {version} is still being written")]
     InProgress {
@@ -171,6 +174,14 @@ impl Checkpoint {
         self.body.blocks.iter().map(|block| u64::from(block.bytes)).sum()
     }
 
+    /// An estimate of [`Shard::needed_budget_bytes`](crate::Shard::needed_budget_bytes) after a restore.
+    #[must_use]
+    pub fn needed_budget_bytes(&self) -> usize {
+        // An index entry for each record, a directory entry for each page, and a first key for each ordered block.
+        let directory = |block: &format::BlockLocation| block.bytes as usize / if block.part == Part::Ordered { 12 } else { 64 };
+        self.records() as usize * 24 + self.body.blocks.iter().map(directory).sum::<usize>()
+    }
+
     /// The owner's note (source positions, watermarks).
     #[must_use]
     pub fn note(&self) -> &[u8] {
@@ -221,6 +232,7 @@ pub struct Checkpoints<D> {
     buffer_bytes: usize,
     poisoned: Option<String>,
     blocks_read: Arc<AtomicU64>,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 impl<D: Device> Checkpoints<D> {
@@ -267,6 +279,7 @@ impl<D: Device> Checkpoints<D> {
             buffer_bytes: usize::MAX,
             poisoned: None,
             blocks_read: Arc::default(),
+            is_cancelled: Arc::default(),
         };
         let Done::Files(files) = opened.device.execute(DeviceOp::List)? else { return Ok(opened) };
         if let Some((file, holds)) = foreign_file(&files, Some(DirectoryKind::Checkpoints)) {
@@ -316,6 +329,11 @@ impl<D: Device> Checkpoints<D> {
     /// Increments `blocks_read` for each block read from now on, to report progress while loading large state.
     pub fn count_blocks_in(&mut self, blocks_read: Arc<AtomicU64>) {
         self.blocks_read = blocks_read;
+    }
+
+    /// Makes reads of blocks fail with [`CheckpointError::Cancelled`] once `is_cancelled` is set.
+    pub fn cancel_by(&mut self, is_cancelled: Arc<AtomicBool>) {
+        self.is_cancelled = is_cancelled;
     }
 
     /// Keeps a writer's buffers within about `bytes`, by writing smaller blocks and fewer at once. They take at least 4 KiB for
@@ -448,6 +466,7 @@ impl<D: Device> Checkpoints<D> {
                 let (before, _) = read_span(location);
                 let block = bytes.get(before..before + location.bytes as usize);
                 result = match block.and_then(|block| open_block(block, location)) {
+                    Some(_) if self.is_cancelled.load(Ordering::Relaxed) => Err(CheckpointError::Cancelled),
                     Some(payload) => f(location, payload),
                     None => Err(damaged(location, "has a checksum mismatch")),
                 };

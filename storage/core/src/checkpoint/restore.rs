@@ -10,10 +10,13 @@ use super::image::{Part, vnode_of};
 use super::{Checkpoint, CheckpointError, Checkpoints, damaged};
 use crate::bugs::{self, Bug};
 use crate::device::Device;
+use crate::point::KeyBatch;
 use crate::shard::{Shard, TableId};
 
 /// How many records ahead buckets are prefetched.
 const BUCKETS_AHEAD: usize = 16;
+/// How many evicted records are read at once.
+const FETCHED_RECORDS: usize = 512;
 /// The final size of indexes is estimated from this share of the vnodes.
 const SAMPLE_PART: usize = 16;
 /// Smaller checkpoints load quickly in any case.
@@ -132,6 +135,8 @@ pub(super) struct Restore<F> {
     keep_ordered: F,
     /// If set, other tables are skipped.
     pub only: Option<HashSet<TableId>>,
+    /// The shard has earlier records of the same keys.
+    pub overwrites: bool,
     /// Entries of the base that `keep_ordered` has rejected, and whether it has rejected any of the log.
     rejected: u64,
     has_rejected_changes: bool,
@@ -139,7 +144,15 @@ pub(super) struct Restore<F> {
 
 impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
     pub(super) fn new(vnode_count: u32, keep_ordered: F) -> Self {
-        Self { vnode_count, shapes: HashMap::new(), keep_ordered, only: None, rejected: 0, has_rejected_changes: false }
+        Self {
+            vnode_count,
+            shapes: HashMap::new(),
+            keep_ordered,
+            only: None,
+            overwrites: false,
+            rejected: 0,
+            has_rejected_changes: false,
+        }
     }
 
     /// Puts the records of a block into a shard, and returns their number. `is_void` gets a table and the number of a record in
@@ -185,14 +198,35 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
                     self.rejected += (run.len() - kept.len()) as u64;
                 }
                 run = &kept;
+            } else if self.overwrites && shard.has_evicted(table) {
+                for part in run.chunks(FETCHED_RECORDS) {
+                    fetch_records(shard, part)?;
+                    put_all(shard, part)?;
+                }
+                continue;
             }
-            while !run.is_empty() {
-                run = put_records(shard, run, shard.free_bytes());
-                shard.make_room()?;
-            }
+            put_all(shard, run)?;
         }
         Ok(number)
     }
+}
+
+fn put_all(shard: &mut Shard, mut run: &[BlockRecord<'_>]) -> Result<(), CheckpointError> {
+    while !run.is_empty() {
+        run = put_records(shard, run, shard.free_bytes());
+        shard.make_room()?;
+    }
+    Ok(())
+}
+
+/// Loads the evicted records that a run replaces, as each would otherwise read a whole page.
+fn fetch_records(shard: &mut Shard, run: &[BlockRecord<'_>]) -> Result<(), CheckpointError> {
+    let (mut bytes, mut offsets, hashes) = (Vec::new(), vec![0], Vec::from_iter(run.iter().map(|record| record.hash)));
+    for record in run {
+        bytes.extend_from_slice(record.key);
+        offsets.push(bytes.len() as u32);
+    }
+    Ok(shard.fetch_now(run[0].table, run[0].value_width, &KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes })?)
 }
 
 /// Splits records into runs of one table and kind.

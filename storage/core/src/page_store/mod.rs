@@ -28,7 +28,7 @@ pub(crate) use part::{PageChecksums, PartRead, UNIT_BYTES};
 pub(crate) use read_ahead::{READ_AHEAD_FRAMES, ReadAhead};
 
 /// How long a caller that needs a page waits for an unresponsive device.
-const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of reads in flight.
 pub(crate) const READS_MAX: usize = 256;
 /// Reads of parts of pages start only below this number in flight: io_uring's queue must keep room for writes.

@@ -30,8 +30,8 @@ pub(super) const CHANGED: u64 = CHANGED_EVEN | CHANGED_ODD;
 const LISTED_MIN: usize = 4096;
 const BYTES_PER_LISTED_CHANGE: usize = 64;
 /// Old records are kept up to this size, plus this share of the table. Beyond that, reading the table again costs little more.
-const OLD_BYTES_MIN: usize = 256 << 10;
-const OLD_PART: usize = 4;
+pub(super) const OLD_BYTES_MIN: usize = 256 << 10;
+pub(super) const OLD_PART: usize = 4;
 /// Visiting a record counts as this many bytes of a slice.
 pub(super) const VISIT_COST_BYTES: usize = 16;
 /// Approximate length of a run of records.
@@ -343,6 +343,7 @@ impl Log {
     #[cold]
     pub(super) fn note_change(&mut self, address: u64) {
         if self.cold.is_some() {
+            self.keep_old_record(address, None);
             return self.mark_changed(address);
         }
         let (slot, offset) = self.split(address);
@@ -359,6 +360,7 @@ impl Log {
     /// The record was created; its header has the interval's bit.
     pub(super) fn note_new(&mut self, address: u64) {
         if self.cold.is_some() {
+            self.keep_new_key(address);
             return self.mark_changed(address);
         }
         let Some(mut track) = self.track.take() else { return };
@@ -368,6 +370,9 @@ impl Log {
 
     /// The record will be freed.
     pub(super) fn note_removal(&mut self, address: u64) {
+        if self.cold.is_some() {
+            return self.keep_old_record(address, None);
+        }
         let Some(mut track) = self.track.take() else { return };
         self.save_if_needed(&mut track, address);
         if !track.is_overflowed && !bugs::is_on(Bug::ChangesForgetRemovals) {
@@ -396,8 +401,10 @@ impl Log {
 
     /// The record was moved here.
     pub(super) fn note_moved(&mut self, to: u64) {
-        if self.lengths(to).is(self.touch) {
-            self.note_new(to);
+        match self.cold {
+            _ if !self.lengths(to).is(self.touch) => {}
+            Some(_) => self.mark_changed(to),
+            None => self.note_new(to),
         }
     }
 

@@ -144,6 +144,7 @@ impl PointTable {
                         let key = self.log.key(at).to_vec();
                         self.log.note_removed_key(hash, &key);
                     }
+                    self.log.keep_old_record(at, None);
                     self.log.free_sealed(at, lengths.size());
                     self.count_expired(1);
                     if self.log.next_unwritten_slot().is_none_or(|(next, _)| next != slot) {

@@ -8,6 +8,7 @@ mod log;
 mod merging;
 mod page;
 mod page_capture;
+mod page_rollback;
 mod pending;
 mod pieces;
 mod rollback;
@@ -29,6 +30,7 @@ use index::{Index, SELF_SUFFICIENT_BITS};
 use log::{CommonLayout, HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, VALUE_BYTES_MAX};
 pub(crate) use merging::MemoryUse;
 pub(crate) use page::{PageRecord, read_page};
+pub(crate) use page_rollback::PageUndo;
 pub(crate) use pending::{Located, PageRead};
 
 /// How many keys ahead a batch call prefetches buckets, and records.

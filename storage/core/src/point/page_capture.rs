@@ -18,6 +18,7 @@ use super::PointTable;
 use super::capture::{CHANGED_EVEN, Captured, RUN_BYTES, VISIT_COST_BYTES, removal_header};
 use super::index::Index;
 use super::log::{LIVE, Lengths, Log, Page, RECORD_BYTES_MIN};
+use super::page_rollback::PageUndo;
 use crate::bugs::{self, Bug};
 use crate::memory::Account;
 use crate::page_store::{Journal, READ_AHEAD_FRAMES, ReadAhead, StoreHandle};
@@ -34,10 +35,14 @@ const REMOVAL_ROOM_BYTES: usize = 64;
 #[derive(Debug)]
 pub(super) struct PageTrack {
     /// Pages from this number on were created since the last cut.
-    from: u64,
+    pub(super) from: u64,
     removed: Journal,
     /// The table was cleared since the last cut.
     is_cleared: bool,
+    /// Undoes the changes since the last cut. `None` unless all of them are kept.
+    pub(super) undo: Option<Box<PageUndo>>,
+    /// Undoes the interval before the last cut.
+    pub(super) earlier: Option<Box<PageUndo>>,
     capture: Option<PageCapture>,
 }
 
@@ -70,7 +75,8 @@ impl PageCapture {
 
 impl PageTrack {
     fn new(store: &StoreHandle, table: TableId, from: u64, page_bytes: usize) -> Self {
-        Self { from, removed: Journal::new(Some((store.clone(), table)), page_bytes), is_cleared: false, capture: None }
+        let removed = Journal::new(Some((store.clone(), table)), page_bytes);
+        Self { from, removed, is_cleared: false, undo: None, earlier: None, capture: None }
     }
 
     /// Whether the running capture has yet to pass this page. It is kept, and written if need be, even if it is dead.
@@ -95,7 +101,8 @@ impl PageTrack {
 
     pub(super) fn allocated_bytes(&self) -> usize {
         let of = |capture: &PageCapture| capture.removed.allocated_bytes() + capture.died.allocation_size() + capture.died_bytes;
-        size_of::<Self>() + self.removed.allocated_bytes() + self.capture.as_ref().map_or(0, of)
+        let undo = [&self.undo, &self.earlier].map(|undo| undo.as_deref().map_or(0, PageUndo::allocated_bytes));
+        size_of::<Self>() + self.removed.allocated_bytes() + undo[0] + undo[1] + self.capture.as_ref().map_or(0, of)
     }
 
     /// An estimate of the additional memory when this many sealed records die, of a table with `pages` pages of `page_bytes`.
@@ -111,11 +118,11 @@ impl PageTrack {
 }
 
 impl Log {
-    fn page_track(&self) -> Option<&PageTrack> {
+    pub(super) fn page_track(&self) -> Option<&PageTrack> {
         self.cold.as_ref()?.track.as_deref()
     }
 
-    fn page_track_mut(&mut self) -> Option<&mut PageTrack> {
+    pub(super) fn page_track_mut(&mut self) -> Option<&mut PageTrack> {
         self.cold.as_mut()?.track.as_deref_mut()
     }
 
@@ -150,11 +157,12 @@ impl Log {
     pub(super) fn begin_capture_of_pages(&mut self, wants_whole: bool) -> bool {
         let changes = self.begin_interval().filter(|_| !wants_whole);
         let (is_whole, below) = (changes.is_none(), self.next_number);
-        let (from, removed, is_cleared) = match changes {
-            Some(changes) => (changes.from, changes.removed, changes.is_cleared),
-            None => (0, Journal::new(None, 0), false),
+        let (from, removed, is_cleared, earlier) = match changes {
+            Some(changes) => (changes.from, changes.removed, changes.is_cleared, changes.undo),
+            None => (0, Journal::new(None, 0), false, None),
         };
         if let Some(track) = self.page_track_mut() {
+            track.earlier = earlier;
             let died = HashMap::new();
             track.capture =
                 Some(PageCapture { is_whole, numbers: from..below, slot: 0, removed, is_cleared, died, died_bytes: 0 });

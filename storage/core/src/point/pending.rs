@@ -172,8 +172,9 @@ impl PointTable {
     /// Takes an evicted record out of the index.
     fn take_read_record(&mut self, hash: u64, at: u64, read: Option<PageRead<'_>>) {
         self.index.remove(hash, at);
-        let size = read.and_then(|r| self.log.record_in(at, r)).map_or(0, <[u8]>::len);
-        self.log.free_sealed(at, size);
+        let record = read.and_then(|r| self.log.record_in(at, r));
+        record.into_iter().for_each(|record| self.log.keep_old_record(at, Some(record)));
+        self.log.free_sealed(at, record.map_or(0, <[u8]>::len));
     }
 
     /// Removes a located key; returns whether it existed.
@@ -226,6 +227,7 @@ impl PointTable {
     pub(crate) fn memory_for_copies(&self, records: usize, bytes: usize) -> usize {
         let pages = self.log.pages_for(records, bytes);
         self.log.room_for(records, bytes)
+            + self.log.room_for_undo(bytes)
             + self.log.cold.as_ref().map_or(0, |c| c.room_for(pages, records, self.log.page_bytes_max))
     }
 
@@ -348,6 +350,7 @@ impl PointTable {
             if lengths.is(LIVE) && self.index.contains(hash, at) {
                 if self.has_expired(value) {
                     self.index.remove(hash, at);
+                    self.log.keep_old_record(at, Some(record));
                     if lengths.is(HAS_OLDER) {
                         self.leave_tombstone(hash, key);
                     } else {

@@ -36,12 +36,14 @@ impl PointTable {
     /// Starts to keep what [`roll_back`](Self::roll_back) needs, which is only right at a cut, or gives it up.
     pub(crate) fn keep_old_records(&mut self, keeps: bool) {
         self.log.track.iter_mut().for_each(|track| track.keep_old_records(keeps));
+        self.log.keep_undo(keeps);
         self.settle();
     }
 
     /// Frees what undoes the changes before the last cut.
     pub(crate) fn confirm_cut(&mut self) {
         self.take_undo();
+        self.log.page_track_mut().into_iter().for_each(|track| track.earlier = None);
         self.settle();
     }
 
@@ -59,8 +61,7 @@ impl PointTable {
         }
         while self.log.capture_slice(&mut { usize::MAX }, |_| {}) {}
         let Some(last) = self.take_undo() else { return false };
-        (self.log.track, self.log.touch, self.expiry) = (None, 0, None);
-        self.open_scans.set(0);
+        self.forget_users();
         for Undo { mut old, changed } in [last].into_iter().chain(earlier) {
             self.remove_listed(changed);
             while old.len_bytes() > 0 {
@@ -72,18 +73,25 @@ impl PointTable {
         true
     }
 
-    /// Removes the records whose hash `is_removed` accepts. Visits all.
-    pub(crate) fn remove_by_hash(&mut self, is_removed: impl Fn(u64) -> bool) {
-        let (mut found, mut cursor) = (Vec::new(), Some(0));
-        while let Some(at) = cursor {
-            cursor = self.scan(at, SCAN_RECORDS, &mut found);
-            let mut removed = Removals::default();
-            for record in found.drain(..).filter(|record| is_removed(self.hash(*record))) {
-                self.prefetch_bucket(self.hash(record));
-                removed.push(self.hash(record), self.key(record));
-            }
-            self.remove_listed(removed);
+    /// Ends the scans, the expiry and the marking of changes that the table's last owner has begun.
+    pub(super) fn forget_users(&mut self) {
+        (self.log.track, self.log.touch, self.expiry) = (None, 0, None);
+        self.open_scans.set(0);
+        self.end_scan();
+    }
+
+    /// Goes on with a [scan](Self::scan), and removes the records whose hash `is_removed` accepts.
+    pub(crate) fn remove_by_hash(&mut self, cursor: u64, is_removed: impl Fn(u64) -> bool) -> Option<u64> {
+        let (mut found, mut removed) = (Vec::with_capacity(SCAN_RECORDS), Removals::default());
+        let next = self.scan(cursor, SCAN_RECORDS, &mut found);
+        for record in found.into_iter().filter(|record| is_removed(self.hash(*record))) {
+            self.prefetch_bucket(self.hash(record));
+            removed.push(self.hash(record), self.key(record));
         }
+        self.remove_listed(removed);
+        // The scan may have loaded a page.
+        self.settle();
+        next
     }
 
     fn remove_listed(&mut self, Removals(mut keys): Removals) {
@@ -94,7 +102,7 @@ impl PointTable {
     }
 }
 
-fn for_each_record(records: &[u8], mut f: impl FnMut(u64, &[u8], &[u8])) {
+pub(super) fn for_each_record(records: &[u8], mut f: impl FnMut(u64, &[u8], &[u8])) {
     let whole = read_page(records, |record| {
         if let PageRecord::Live { hash, key, value } = record {
             f(hash, key, value);

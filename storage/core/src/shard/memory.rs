@@ -177,13 +177,7 @@ impl Shard {
     /// Like `shortfall`, with an explicit limit.
     pub(super) fn shortfall_of(&self, admitted_bytes: usize, bytes: usize) -> Option<BudgetShortfall> {
         self.store.as_ref()?;
-        let (mut index_bytes, mut places_bytes) = (0, 0);
-        for table in self.point.values() {
-            let (index, locations) = table.fixed_bytes();
-            index_bytes += index;
-            places_bytes += locations;
-        }
-        places_bytes += self.ordered.values().map(OrderedTable::places_bytes).sum::<usize>();
+        let (index_bytes, mut places_bytes) = self.fixed_bytes();
         if self.is_checkpointing() || self.is_capturing() {
             // Dead pages of a checkpoint are dropped when it is written.
             places_bytes = 0;
@@ -195,6 +189,19 @@ impl Shard {
             places_bytes,
             bytes_needed: bytes,
         })
+    }
+
+    /// The memory of the indexes, and that of the directories of pages and blocks.
+    fn fixed_bytes(&self) -> (usize, usize) {
+        let ordered = (0, self.ordered.values().map(OrderedTable::places_bytes).sum());
+        self.point.values().map(PointTable::fixed_bytes).fold(ordered, |sum, table| (sum.0 + table.0, sum.1 + table.1))
+    }
+
+    /// With a device: the budget in which eviction can just reach its target, as only what can't be evicted is left.
+    #[must_use]
+    pub fn needed_budget_bytes(&self) -> usize {
+        let (index_bytes, places_bytes) = self.fixed_bytes();
+        (index_bytes + places_bytes) / ADMITTED_PARTS * BUDGET_PARTS / 3 * 4
     }
 
     /// Per-turn maintenance: keeps memory below the budget, writes pages, processes the device's completions. Never blocks.

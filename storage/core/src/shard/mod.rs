@@ -233,6 +233,19 @@ impl Shard {
         self.options.budget_bytes
     }
 
+    /// Changes the memory budget. A shard with a device gets below a lower one in its next turns.
+    #[inline]
+    pub fn set_budget(&mut self, bytes: usize) {
+        if std::mem::replace(&mut self.options.budget_bytes, bytes).leading_zeros() != bytes.leading_zeros() {
+            self.pages_limited_for = 0;
+        }
+    }
+
+    /// Starts [`store_counts`](Self::store_counts) at zero.
+    pub(crate) fn reset_store_counts(&mut self) {
+        self.store.iter().for_each(|store| *store.lock().counts_mut() = StoreCounts::default());
+    }
+
     /// The memory that all tables hold now, with their indexes. Cheap.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
@@ -320,7 +333,9 @@ impl Shard {
     pub fn remove_chosen(&mut self, is_removed: &[bool], has_ordered: &mut dyn FnMut(TableId, &[u8]) -> bool) {
         if is_removed.contains(&true) {
             let vnode_of = |hash| crate::checkpoint::vnode_of(hash, is_removed.len() as u32) as usize;
-            self.point.values_mut().for_each(|table| table.remove_by_hash(|hash| is_removed[vnode_of(hash)]));
+            for id in Vec::from_iter(self.point.keys().copied()) {
+                self.remove_by_hash(id, &|hash| is_removed[vnode_of(hash)]);
+            }
         }
         for (id, table) in &mut self.ordered {
             let mut gone = Vec::new();
@@ -331,6 +346,11 @@ impl Shard {
             });
             gone.iter().for_each(|key| _ = table.remove(key));
         }
+    }
+
+    /// Drops all ordered tables.
+    pub fn drop_ordered(&mut self) {
+        self.ordered.clear();
     }
 
     /// The number of records in all tables.

@@ -28,6 +28,9 @@ const WAIT: Duration = Duration::from_millis(5);
 /// Rounds of reads that [`Shard::complete_pending`] continues beyond its time, while the device answers at once.
 const EAGER_ROUNDS_MAX: usize = 8;
 
+/// Rounds of reads after which [`Shard::fetch_now`] gives up, as memory may be too short to hold its keys at once.
+const BLOCKING_ROUNDS_MAX: usize = 200;
+
 /// How many keys ahead [`Shard::fetch`] prefetches buckets.
 const BUCKETS_AHEAD: usize = 16;
 
@@ -329,6 +332,24 @@ impl Shard {
         self.start_record_reads();
         self.pending.requested = batch.filter(|_| pending > 0);
         Ok(if pending == 0 { Residency::Resident } else { Residency::Pending(pending) })
+    }
+
+    /// Drops all waiting operations, without answers.
+    pub(crate) fn discard_pending(&mut self) {
+        let pending = Pending { next_ticket: self.pending.next_ticket, ..Pending::new(Account::new(self.used_bytes.clone())) };
+        let reads = std::mem::replace(&mut self.pending, pending).reads;
+        self.store.iter().for_each(|store| reads.keys().for_each(|ticket| store.lock().forget_read(*ticket)));
+    }
+
+    /// Loads the records of these keys, and blocks for that. Those that it leaves out are read by whole pages when they are used.
+    pub(crate) fn fetch_now(&mut self, table: TableId, value_width: usize, keys: &KeyBatch<'_>) -> Result<(), StoreError> {
+        for _ in 0..BLOCKING_ROUNDS_MAX {
+            let Ok(Residency::Pending(_)) = self.fetch(table, value_width, keys) else { break };
+            self.maintain()?;
+            self.complete_pending(WAIT);
+        }
+        self.discard_pending();
+        Ok(())
     }
 
     /// Whether any operation waits.

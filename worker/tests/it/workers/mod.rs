@@ -26,6 +26,7 @@ mod redis;
 mod s3_files;
 mod serve;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
+mod spilled;
 mod targets;
 mod transfer;
 

@@ -1,9 +1,11 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 
 use super::*;
-use crate::{CaptureKind, CapturedBlock, SimDevice, TableLayout};
+use crate::{CaptureKind, CapturedBlock, KeyBatch, ShardOptions, SimDevice, StoreOptions, TableLayout};
 
 const OPTIONS: ShardOptions = ShardOptions { budget_bytes: usize::MAX };
 const TINY: TableLayout =
@@ -20,6 +22,8 @@ type Content = BTreeMap<(u64, u64), Vec<u8>>;
 enum Change {
     Put(u64, Vec<u64>, usize),
     Remove(u64, Vec<u64>),
+    /// Copies records without changing them.
+    Fetch(u64, Vec<u64>),
     Clear(u64),
     Drop(u64),
 }
@@ -36,6 +40,14 @@ enum Step {
     Confirm,
     KeepOldRecords(bool),
     Follow,
+}
+
+fn in_memory(layout: TableLayout) -> Shard {
+    Shard::with_layout(OPTIONS, layout)
+}
+
+fn with_device(layout: TableLayout, budget_bytes: usize) -> Shard {
+    Shard::with_device(ShardOptions { budget_bytes }, layout, Box::new(SimDevice::new(2)), StoreOptions::default()).unwrap()
 }
 
 /// Keys below 1000 are in two vnodes, which are therefore merged before the others.
@@ -69,8 +81,8 @@ struct Owner {
 
 impl Owner {
     /// With a checkpoint of `keys` in each table.
-    fn new(layout: TableLayout, keys: std::ops::Range<u64>) -> Self {
-        let (shard, checkpoints) = (Shard::with_layout(OPTIONS, layout), Checkpoints::open(SimDevice::new(1), 2).unwrap());
+    fn new(shard: Shard, keys: std::ops::Range<u64>) -> Self {
+        let checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
         let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0 };
         this.shard.keep_old_records(true);
         (0..=FIRST_ORDERED).for_each(|table| this.change(&Change::Put(table, keys.clone().collect(), 8)));
@@ -89,6 +101,7 @@ impl Owner {
                         _ => _ = self.shard.point(TableId(table), 8).put(hash(*key), &key.to_be_bytes(), &value),
                     }
                     self.model.insert((table, *key), value.clone());
+                    self.shard.make_room().unwrap();
                 }
             }
             Change::Remove(table, ref keys) => {
@@ -98,7 +111,15 @@ impl Owner {
                         _ => self.shard.point(TableId(table), 8).remove(hash(*key), &key.to_be_bytes()),
                     };
                     assert_eq!(was_there, self.model.remove(&(table, *key)).is_some());
+                    self.shard.make_room().unwrap();
                 }
+            }
+            Change::Fetch(table, ref keys) => {
+                let (bytes, hashes): (Vec<_>, Vec<_>) = keys.iter().map(|key| (key.to_be_bytes(), hash(*key))).unzip();
+                let offsets = Vec::from_iter((0..=keys.len() as u32).map(|key| 8 * key));
+                let keys = KeyBatch { bytes: bytes.as_flattened(), offsets: &offsets, hashes: &hashes };
+                let _may_still_wait = self.shard.fetch(TableId(table), 8, &keys);
+                self.shard.complete_pending(Duration::ZERO);
             }
             Change::Clear(table) => self.shard.point(TableId(table), 8).clear(),
             Change::Drop(table) => self.shard.drop_table(TableId(table)),
@@ -121,7 +142,9 @@ impl Owner {
 
     fn checkpoint(&mut self, meanwhile: &[Change]) {
         let (model, (version, kind, mut blocks)) = (self.model.clone(), self.cut(meanwhile));
-        while self.shard.capture_slice(1 << 20, &mut blocks) {}
+        while self.shard.capture_slice(1 << 20, &mut blocks) {
+            self.shard.make_room().unwrap();
+        }
         let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
         blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
@@ -134,6 +157,7 @@ impl Owner {
     fn update(&mut self, loaded: LoadedShard) -> (LoadedShard, u64) {
         let (last, model) = self.written.last().unwrap();
         let (loaded, bytes) = loaded.update(&mut self.checkpoints, last).unwrap();
+        assert!(loaded.used_bytes() <= loaded.shard.budget_bytes());
         assert!(content(&loaded.shard) == *model);
         (loaded, bytes)
     }
@@ -144,7 +168,7 @@ impl Owner {
         self.written.truncate(if drops_last { 1 } else { 2 });
         let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
         let ((loaded, bytes), (last, model)) = (self.update(loaded), self.written.last().unwrap());
-        (self.shard, self.model) = (loaded.into_shard(OPTIONS), model.clone());
+        (self.shard, self.model) = (loaded.into_shard(), model.clone());
         self.shard.keep_old_records(true);
         self.shard.go_on_from(last.version());
         self.checkpoints.forget_newer(last.version()).unwrap();
@@ -160,6 +184,7 @@ fn any_change() -> impl Strategy<Value = Change> {
     prop_oneof![
         10 => (tables.clone(), keys(), prop_oneof![Just(8), 0_usize..40]).prop_map(|(table, keys, bytes)| Change::Put(table, keys, bytes)),
         6 => (tables.clone(), keys()).prop_map(|(table, keys)| Change::Remove(table, keys)),
+        3 => (0..FIRST_ORDERED, keys()).prop_map(|(table, keys)| Change::Fetch(table, keys)),
         1 => (0..FIRST_ORDERED).prop_map(Change::Clear),
         1 => tables.prop_map(Change::Drop),
     ]
@@ -179,8 +204,12 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn a_shard_that_is_rolled_back_or_follows_has_the_content_of_the_checkpoint(steps in prop::collection::vec(any_step(), 1..30)) {
-        let (mut owner, mut follower) = (Owner::new(TINY, 980..1300), LoadedShard::new(OPTIONS));
+    fn a_shard_that_is_rolled_back_or_follows_has_the_content_of_the_checkpoint(
+        steps in prop::collection::vec(any_step(), 1..30),
+        budget_kib in prop::option::of(96_usize..160),
+    ) {
+        let shard = || budget_kib.map_or_else(|| in_memory(TINY), |kib| with_device(TINY, kib << 10));
+        let (mut owner, mut follower) = (Owner::new(shard(), 980..1300), LoadedShard::new(shard()));
         for step in steps {
             match step {
                 Step::Change(change) => owner.change(&change),
@@ -196,14 +225,14 @@ proptest! {
             }
         }
         owner.checkpoint(&[]);
-        owner.update(LoadedShard::new(OPTIONS));
+        owner.update(LoadedShard::new(Shard::new(OPTIONS)));
     }
 }
 
 #[test]
 fn only_changes_are_read_unless_most_of_a_table_has_changed() {
-    let mut owner = Owner::new(TableLayout::default(), 1000..21_000);
-    let (follower, whole_bytes) = owner.update(LoadedShard::new(OPTIONS));
+    let mut owner = Owner::new(Shard::new(OPTIONS), 1000..21_000);
+    let (follower, whole_bytes) = owner.update(LoadedShard::new(Shard::new(OPTIONS)));
     let few = [Change::Put(0, (20_900..21_100).collect(), 8), Change::Remove(1, (2000..2100).collect())];
     few.iter().for_each(|change| owner.change(change));
     owner.change(&Change::Put(FIRST_ORDERED, vec![5000], 8));
@@ -223,8 +252,8 @@ fn only_changes_are_read_unless_most_of_a_table_has_changed() {
 
 #[test]
 fn a_merged_vnode_is_overwritten_until_one_has_lost_keys() {
-    let mut owner = Owner::new(TableLayout::default(), 0..3000);
-    let (mut follower, _) = owner.update(LoadedShard::new(OPTIONS));
+    let mut owner = Owner::new(Shard::new(OPTIONS), 0..3000);
+    let (mut follower, _) = owner.update(LoadedShard::new(Shard::new(OPTIONS)));
     for (removed, has_lost_keys) in [(vec![], false), (vec![7], true)] {
         let first_block = |owner: &Owner| by_part(&owner.written.last().unwrap().0)[&Part::Vnode(0)][0];
         let before = first_block(&owner);
@@ -237,4 +266,31 @@ fn a_merged_vnode_is_overwritten_until_one_has_lost_keys() {
         follower = owner.update(follower).0;
         assert_eq!(follower.has_lost_keys, has_lost_keys);
     }
+}
+
+#[test]
+fn state_beyond_the_memory_is_rolled_back_and_followed_by_its_changes() {
+    let shard = || with_device(TableLayout::for_device(), 3 << 20);
+    let mut owner = Owner::new(shard(), 0..0);
+    owner.change(&Change::Put(0, (1000..41_000).collect(), 200));
+    owner.checkpoint(&[]);
+    let (follower, whole_bytes) = owner.update(LoadedShard::new(shard()));
+    assert!(whole_bytes > 8 << 20);
+    let scattered = |first: u64| Vec::from_iter((first..45_000).step_by(40));
+    let changes = [Change::Put(0, scattered(1000), 200), Change::Remove(0, scattered(1001)), Change::Fetch(0, scattered(1002))];
+    changes.iter().for_each(|change| owner.change(change));
+    assert_eq!(owner.roll_back(false), 0);
+    changes.iter().for_each(|change| owner.change(change));
+    owner.checkpoint(&changes);
+    assert_eq!(owner.roll_back(true), 0);
+
+    changes.iter().for_each(|change| owner.change(change));
+    owner.checkpoint(&[]);
+    let mut follower = follower;
+    follower.shard.make_room().unwrap();
+    let before = follower.shard.store_counts().pages_waited_for;
+    let (follower, bytes) = follower.update(&mut owner.checkpoints, &owner.written[1].0).unwrap();
+    assert!(bytes < whole_bytes / 20, "{bytes} of {whole_bytes}");
+    assert!(follower.shard.store_counts().pages_waited_for < before + 20, "records are read singly");
+    assert!(content(&follower.shard) == owner.model);
 }
