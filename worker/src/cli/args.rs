@@ -472,7 +472,7 @@ pub(crate) struct ServeArgs {
     pub join: Option<String>,
 
     /// On a plain machine: the other workers share the vnodes of one that is gone for this long, and edit the job without it
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = share_delay)]
     pub share_delay: Duration,
 
     /// Only serve /v1/plan:check; do not run a job
@@ -787,6 +787,11 @@ pub(crate) fn rows_shown(text: &str) -> Result<RowsShown, String> {
 
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     pair(text)
+}
+
+/// Any shorter, and one lost answer would move vnodes.
+fn share_delay(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|delay| delay.as_secs() >= 3).ok_or_else(|| "expected at least 3s".to_owned())
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

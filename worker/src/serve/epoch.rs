@@ -113,8 +113,9 @@ pub(super) async fn serve(
 fn new_host(process: &Process, arguments: &ServeArgs, job: &str) -> Arc<Host> {
     let host = Host::new(job, arguments.deploy_epoch).with_uid(start::uid(arguments));
     let host = host.with_termination_log(arguments.termination_log.clone()).with_hidden(process.hidden.clone());
-    let has_more_epochs = peers::can_rescale(arguments) || process.machines.is_some();
-    Arc::new(if has_more_epochs { host.with_rescales(process.warm.clone()) } else { host })
+    let follows_operator = process.machines.is_none();
+    let has_more_epochs = !follows_operator || peers::can_rescale(arguments);
+    Arc::new(if has_more_epochs { host.with_rescales(process.warm.clone(), follows_operator) } else { host })
 }
 
 fn local(listener: &TcpListener) -> String {

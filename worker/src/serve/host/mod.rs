@@ -119,6 +119,8 @@ pub(crate) struct Host {
     pub warm: Arc<WarmState>,
     /// Gets the request that ends the epoch; `None` if the pod can't follow one.
     pub(super) rescale: Option<watch::Sender<Option<RescaleRequest>>>,
+    /// Whether that request may come from the admin port. Plain machines agree on it by gossip.
+    pub(super) follows_operator: bool,
     job: String,
     /// The job's uid, where the operator gave one.
     uid: Option<String>,
@@ -194,6 +196,7 @@ impl Host {
             threads: Threads::default(),
             warm: Arc::default(),
             rescale: None,
+            follows_operator: false,
             job: job.to_owned(),
             uid: None,
             termination_log: None,
@@ -229,8 +232,8 @@ impl Host {
     }
 
     /// Lets a rescale end the epoch, after which `warm` is still there.
-    pub fn with_rescales(self, warm: Arc<WarmState>) -> Self {
-        Self { warm, rescale: Some(watch::Sender::new(None)), ..self }
+    pub fn with_rescales(self, warm: Arc<WarmState>, follows_operator: bool) -> Self {
+        Self { warm, follows_operator, rescale: Some(watch::Sender::new(None)), ..self }
     }
 
     /// The job's uid, if the operator gave one.

@@ -89,7 +89,7 @@ impl Host {
         reply.silent_sources = silent.iter().map(crate::output::progress::silent_reply).collect();
         let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
         partitions.retain(|_, splits| !splits.is_empty());
-        (reply.standing_still, reply.can_rescale) = (self.standing_still(), self.rescale.is_some());
+        (reply.standing_still, reply.can_rescale) = (self.standing_still(), self.follows_operator);
         reply.moving_vnodes = self.moving_vnodes();
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };

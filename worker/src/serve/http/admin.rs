@@ -152,7 +152,8 @@ async fn rescale(
     }
     if request.epoch > host.epoch() {
         let conflict = |message: &str, hint| Refusal::new(StatusCode::CONFLICT, Code::BadRequest, message, hint);
-        let next = host.rescale.as_ref().ok_or_else(|| conflict("this pod cannot follow a rescale", "replace the pod"))?;
+        let next = host.rescale.as_ref().filter(|_| host.follows_operator);
+        let next = next.ok_or_else(|| conflict("this pod cannot follow a rescale", "replace the pod"))?;
         if host.state() != WorkerState::Stopped && !host.is_donor() {
             return Err(conflict("this worker has not stopped", "call /v1/stop, and wait for the state Stopped"));
         }

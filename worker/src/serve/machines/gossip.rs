@@ -131,7 +131,7 @@ impl Gossip {
             let state = *lock(&self.state);
             let mut roster = lock(&self.roster).clone();
             if let Some(other) = roster.members.get(&own.ordinal).filter(|known| known.host != own.host)
-                && self.exchange(&mut clients, &other.host).is_ok_and(|reply| self.is_younger_twin_of(&reply))
+                && self.exchange(&mut clients, &other.host).is_ok_and(|reply| self.duplicates_older(&reply))
             {
                 return Err(Diagnostic::new(
                     Code::InvalidConfig,
@@ -141,7 +141,8 @@ impl Gossip {
             }
             roster.announce(own, missed.workers.clone());
             // A new start would wait for a worker that has just been lost.
-            let may_rebalance = matches!(state, WorkerState::Starting | WorkerState::Running) && !missed.is_in_doubt(own.workers);
+            let may_rebalance =
+                matches!(state, WorkerState::Starting | WorkerState::Running) && !missed.has_newly_silent(own.workers);
             let agreed = roster.agree(own, may_rebalance);
             // Stored before anybody acts on it, so that no epoch is used twice.
             let has_changed = roster != stored;
@@ -180,7 +181,8 @@ impl Gossip {
         }
     }
 
-    fn is_younger_twin_of(&self, other: &Message) -> bool {
+    /// Whether the sender is an older process with this one's ordinal.
+    fn duplicates_older(&self, other: &Message) -> bool {
         other.ordinal == self.own.ordinal && other.process != self.process && other.uptime > self.started.elapsed()
     }
 

@@ -17,7 +17,7 @@ impl Missed {
     }
 
     /// Whether one of so many `workers` has stopped answering, and is not missed yet.
-    pub fn is_in_doubt(&self, workers: usize) -> bool {
+    pub fn has_newly_silent(&self, workers: usize) -> bool {
         self.changed.range(..workers).any(|(worker, _)| !self.workers.contains(worker))
     }
 
@@ -55,7 +55,7 @@ mod tests {
         ] {
             missed.note(2, is_working, began + Duration::from_secs(second));
             assert_eq!(missed.workers.contains(&2), is_missed, "at {second} s");
-            assert_eq!(missed.is_in_doubt(3), is_working.is_none() && !is_missed, "at {second} s");
+            assert_eq!(missed.has_newly_silent(3), is_working.is_none() && !is_missed, "at {second} s");
         }
     }
 }
