@@ -107,13 +107,13 @@ pub const ALL: &[Scenario] = &[
     alone!(chaos::node_partitioned),
     alone!(workers::five_workers),
     alone!(workers::worker_cut_off),
-    // Its volumes tie four pods to their nodes, which other scenarios could fill.
-    alone!(workers::state_lost),
+    // Its volumes tie three pods to their nodes, which other scenarios could fill.
+    Scenario { limit: secs(900), ..alone!(workers::state_lost) },
     alone!(autoscaler::autoscaler_rescales_with_state),
     Scenario { limit: secs(900), ..alone!(autoscale::job_grows_and_shrinks_with_its_load) },
     alone!(failover::lost_worker_fails_over),
     Scenario { limit: secs(900), ..alone!(failover::rescales_keep_the_pods) },
-    Scenario { limit: secs(900), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
+    Scenario { limit: secs(1200), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
     alone!(serving::clients_follow_a_failover),
     alone!(failover::isolated_worker_fails_over),
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_volumes) },

@@ -21,23 +21,53 @@ const RATES: (u64, u64) = (20, 500);
 /// The load doubles this often until the job grows, as the speed of the machine is unknown.
 const DOUBLING: Duration = secs(35);
 
-fn manifest() -> Value {
-    // The filter passes every order. It makes them costly, so that a small load fills a core.
-    let sql = format!(
-        "{}
-         INSERT INTO totals SELECT customer, count(*), sum(id) FROM orders
-           WHERE md5(repeat(CAST(id % 10 AS STRING), 30000)) <> '' GROUP BY customer;",
-        tables()
-    );
+/// It passes every order, and makes them costly, so that a small load fills a core.
+pub(super) const COSTLY: &str = "WHERE md5(repeat(CAST(id % 10 AS STRING), 30000)) <> ''";
+
+/// Lets `job` have this many `workers`, or one more.
+pub(super) fn autoscaled(job: Value, workers: u32) -> Value {
     let autoscale = json!({
-        "maxReplicas": 2, "targetUtilizationPercent": 60, "maxLagSeconds": 60, "windowSeconds": 20, "scaleDownDelaySeconds": 20,
+        "minReplicas": workers, "maxReplicas": workers + 1, "targetUtilizationPercent": 60, "maxLagSeconds": 60,
+        "windowSeconds": 20, "scaleDownDelaySeconds": 20,
     });
-    let job = with(with(stateful("totals", &sql), "/resources/memory", json!("512Mi")), "/autoscale", autoscale);
-    with(with(job, "/replicas", json!(1)), "/config/checkpoint.interval", json!("2 s"))
+    let job = with(with(job, "/resources/memory", json!("512Mi")), "/autoscale", autoscale);
+    with(with(job, "/replicas", json!(workers)), "/config/checkpoint.interval", json!("2 s"))
+}
+
+fn manifest() -> Value {
+    let sql =
+        format!("{} INSERT INTO totals SELECT customer, count(*), sum(id) FROM orders {COSTLY} GROUP BY customer;", tables());
+    autoscaled(stateful("totals", &sql), 1)
+}
+
+/// Starts with few orders.
+pub(super) fn light_load() -> Result<Load> {
+    Load::start().inspect(lighten)
+}
+
+pub(super) fn lighten(load: &Load) {
+    load.set_rate(RATES.0);
+}
+
+/// Raises the load until the job has grown to `workers`.
+pub(super) async fn grow(job: &Job, load: &Load, workers: usize) -> Result<()> {
+    job.until("is measured", RECOVERY, |job| {
+        matches!(job["status"]["autoscale"]["reason"].as_str(), Some("WithinTarget" | "Underused"))
+            .then_some(())
+            .context("not yet")
+    })
+    .await?;
+    let began = Instant::now();
+    job.until("is to grow", RECOVERY * 2, |job| {
+        load.set_rate(RATES.1 << (began.elapsed().as_secs() / DOUBLING.as_secs()));
+        job["status"]["autoscale"]["history"].is_array().then_some(()).context("not yet")
+    })
+    .await?;
+    rescaled(job, 0, workers).await
 }
 
 /// Waits until the autoscaler's rescale with this index has brought the job to `workers`, and prints it.
-async fn rescaled(job: &Job, index: usize, workers: usize) -> Result<()> {
+pub(super) async fn rescaled(job: &Job, index: usize, workers: usize) -> Result<()> {
     let rescale = job
         .until(&format!("has been rescaled to {workers} workers"), RECOVERY * 2, |job| {
             let rescale = &job["status"]["autoscale"]["history"][index];
@@ -54,22 +84,10 @@ async fn rescaled(job: &Job, index: usize, workers: usize) -> Result<()> {
 pub async fn job_grows_and_shrinks_with_its_load(ns: Namespace) -> Result<()> {
     ns.cluster().kubectl(&["label", "namespace", ns.name(), &format!("{}=yes", install::WEBHOOK_LABEL)]).await?;
     let servers = Servers::start(&ns).await?;
-    let load = Load::start()?;
-    load.set_rate(RATES.0);
+    let load = light_load()?;
     let job = Job::apply(&ns, &manifest()).await?;
     let first = settled(&job, "Empty").await?;
-    job.until("is measured", RECOVERY, |job| {
-        (job["status"]["autoscale"]["reason"] == "WithinTarget").then_some(()).context("not yet")
-    })
-    .await?;
-
-    let began = Instant::now();
-    job.until("is to grow", RECOVERY * 2, |job| {
-        load.set_rate(RATES.1 << (began.elapsed().as_secs() / DOUBLING.as_secs()));
-        job["status"]["autoscale"]["history"].is_array().then_some(()).context("not yet")
-    })
-    .await?;
-    rescaled(&job, 0, 2).await?;
+    grow(&job, &load, 2).await?;
 
     // As a GitOps tool does.
     ns.apply(&manifest()).await?;
@@ -77,7 +95,7 @@ pub async fn job_grows_and_shrinks_with_its_load(ns: Namespace) -> Result<()> {
     let refusal = format!("{:#}", scale.err().context("kubectl scale was accepted")?);
     has(&refusal, &["spec.autoscale decides the size"])?;
 
-    load.set_rate(RATES.0);
+    lighten(&load);
     rescaled(&job, 1, 1).await?;
     let last = job.get().await?;
     ensure!(last["metadata"]["generation"] == first["metadata"]["generation"], "the spec has changed: {}", last["spec"]);

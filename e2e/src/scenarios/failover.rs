@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use super::autoscale::{COSTLY, autoscaled, grow, light_load, lighten, rescaled};
 use super::chaos::{node_of, until_schedulable};
 use super::load::{Load, Totals, orders, tables};
 use super::servers::Servers;
@@ -136,13 +137,16 @@ async fn until_vnodes(job: &Job, expected: [f64; 3]) -> Result<()> {
     .await
 }
 
-/// Without S3: the node of worker 0 is lost, and the operator replaces its volume. Then the node of another worker is drained: the
-/// others share its vnodes, and take an edit without it.
+/// Without S3: the job grows with its load. The node of worker 0 is lost, and the operator replaces its volume. Then its new node is
+/// drained: the others share its vnodes, and take an edit without it. In the end the job shrinks.
 pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
     const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
     let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
-    let load = Load::start()?;
-    let job = start(&ns, with(apart(totals("", None)), "/storage/copies", json!(2))).await?;
+    let (load, job) = (light_load()?, autoscaled(with(apart(totals(COSTLY, None)), "/storage/copies", json!(2)), 2));
+    // It keeps its third worker until the faults are over.
+    let job = start_with(&ns, with(job, "/autoscale/scaleDownDelaySeconds", json!(3600)), 2).await?;
+    grow(&job, &load, 3).await?;
+    lighten(&load);
     until_copied(&job, "totals-1").await?;
     let get_volume = ["-n", ns.name(), "get", "pvc", "work-totals-0", "-o", "jsonpath={.spec.volumeName}"];
     let (node, volume) = (node_of(&pod(&job, "totals-0").await?)?, cluster.kubectl(&get_volume).await?.trim().to_owned());
@@ -172,25 +176,34 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
     flows(&job, "totals-0").await?;
     until_copied(&job, "totals-0").await?;
 
-    let node = node_of(&pod(&job, "totals-1").await?)?;
+    let node = node_of(&pod(&job, "totals-0").await?)?;
     let outcome = async {
         cluster.kubectl(&["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s"]).await?;
-        taken_over(&job, "totals-1").await?;
-        until_copied(&job, "totals-0").await?;
-        until_vnodes(&job, [128.0, 0.0, 128.0]).await?;
-        flows(&job, "totals-0").await?;
-        let before = pod(&job, "totals-0").await?.uid();
+        taken_over(&job, "totals-0").await?;
+        until_copied(&job, "totals-1").await?;
+        until_vnodes(&job, [0.0, 128.0, 128.0]).await?;
+        flows(&job, "totals-1").await?;
+        let before = pod(&job, "totals-1").await?.uid();
         job.patch(json!({"resources": {"memory": "600Mi"}})).await?;
         settled(&job, "Checkpoint").await?;
-        ensure!(pod(&job, "totals-0").await?.uid() != before, "the change was not applied");
-        flows(&job, "totals-0").await?;
+        ensure!(pod(&job, "totals-1").await?.uid() != before, "the change was not applied");
+        flows(&job, "totals-1").await?;
         Ok(())
     }
     .await;
     cluster.kubectl(&["uncordon", &node]).await?;
     outcome?;
     until_vnodes(&job, [85.0, 85.0, 85.0]).await?;
-    until_copied(&job, "totals-1").await?;
+    until_copied(&job, "totals-0").await?;
+    until("the state from before the change is a snapshot", RECOVERY, async || {
+        let phases =
+            cluster.kubectl(&["-n", ns.name(), "get", "streamingsnapshots", "-o", "jsonpath={.items[*].status.phase}"]).await?;
+        ensure!(!phases.is_empty() && phases.split_whitespace().all(|phase| phase == "Complete"), "the snapshots are {phases}");
+        Ok(())
+    })
+    .await?;
+    job.patch(json!({"autoscale": {"scaleDownDelaySeconds": 20}})).await?;
+    rescaled(&job, 1, 2).await?;
     check(load, &servers).await?;
     delete(&job).await
 }

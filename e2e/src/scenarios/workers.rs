@@ -223,10 +223,13 @@ async fn loses_state(ns: &Namespace, name: &str, replicas: u32) -> Result<()> {
     cluster.on_node(&node, &["find", &folder, "-mindepth", "1", "-delete"]).await?;
     cluster.on_node(&node, &["cp", "-aT", &aside, &folder]).await?;
     printed(ns, &["restart", name], None, 0).await?;
-    job.ready_within("Running", RECOVERY).await.map(drop)
+    job.ready_within("Running", RECOVERY).await?;
+    delete(&job).await
 }
 
 /// A job whose checkpoint is gone stays down until its volume is restored or a fresh start is requested.
 pub async fn state_lost(ns: Namespace) -> Result<()> {
-    futures::try_join!(loses_state(&ns, "one", 1), loses_state(&ns, "three", 3)).map(drop)
+    // In turn, or a new pod of one job could fill the node that has a volume of the other.
+    loses_state(&ns, "one", 1).await?;
+    loses_state(&ns, "three", 3).await
 }
