@@ -102,8 +102,12 @@ fn frames() {
     block_on(async {
         assert_eq!(frame::read(&mut &valid[..], PATIENCE).await.unwrap(), payload);
         for bytes in mutations(&valid) {
-            let read = frame::read(&mut &bytes[..], PATIENCE).await;
-            assert!(read.as_ref().map_or(!bytes.starts_with(&valid), |read| read.len() < bytes.len()), "{bytes:?}");
+            let mut rest = &bytes[..];
+            while let Some(after) = rest.strip_prefix(&frame::ping()) {
+                rest = after;
+            }
+            let announced = rest.split_first_chunk().and_then(|(length, rest)| rest.get(..u32::from_le_bytes(*length) as usize));
+            assert_eq!(frame::read(&mut &bytes[..], PATIENCE).await.ok().as_deref(), announced, "{bytes:?}");
         }
     });
 }

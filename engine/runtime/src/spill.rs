@@ -52,10 +52,10 @@ pub(crate) fn open_shard(options: &JobOptions, core: CoreId, name: &str) -> Resu
     Ok((shard, Some(SpillFolder { path, backend, pressure: options.pressure.clone() })))
 }
 
-/// Removes the folders whose names begin with `prefix`, unless a process uses them or they aren't ours.
-pub(crate) fn remove_leftovers(options: &JobOptions, prefix: &str) {
+/// Removes the folders whose names `is_leftover` accepts, unless a process uses them or they aren't ours.
+pub(crate) fn remove_leftovers(options: &JobOptions, is_leftover: impl Fn(&str) -> bool) {
     let entries = options.state_directory.iter().flat_map(fs::read_dir).flatten().flatten();
-    for name in entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| name.starts_with(prefix)) {
+    for name in entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_leftover(name)) {
         drop(open_shard(options, CoreId(0), &name));
     }
 }

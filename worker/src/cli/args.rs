@@ -471,7 +471,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "HOST", value_parser = host, conflicts_with_all = SET_BY_GOSSIP)]
     pub join: Option<String>,
 
-    /// On a plain machine: the other workers share the vnodes of one that is gone for this long, and edit the job without it
+    /// On a plain machine: the other workers share the vnodes of one that is gone for this long (at least 3s), and edit the job without it
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = share_delay)]
     pub share_delay: Duration,
 

@@ -160,7 +160,8 @@ fn restore_kept(
             shard.drop_ordered();
         }
         let is_dropped = Vec::from_iter((0..vnodes).map(|vnode| !has_vnode(vnode)));
-        shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
+        let removed = shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
+        removed.map_err(|error| tables_failed(folder, &error.into()))?;
     }
     if reads_ordered {
         let is_read = |vnode| !is_warm && has_vnode(vnode);

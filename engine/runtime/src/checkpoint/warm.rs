@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tiderace_base::sync::lock;
@@ -98,6 +98,14 @@ impl Slot {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
+    /// The content, for a core that is about to run.
+    fn wait_for_content(&self, core: CoreId) -> MutexGuard<'_, Content> {
+        self.content.try_lock().unwrap_or_else(|_| {
+            tracing::info!(core = core.0, "waiting for the checkpoint that is being preloaded");
+            lock(&self.content)
+        })
+    }
+
     /// Brings the content to a core's tables in `volume`, and returns the bytes read. `prepare` gets what is loaded, and returns
     /// the shard to update, if any.
     fn update(
@@ -138,7 +146,7 @@ impl WarmState {
     fn open_shard(&self, options: &JobOptions, core: CoreId) -> Result<(Shard, Option<SpillFolder>)> {
         let prefix = format!("worker-{}-", self.ordinal.load(Ordering::Relaxed));
         if options.state_directory.is_some() {
-            self.removed_leftovers.get_or_init(|| remove_leftovers(options, &prefix));
+            self.removed_leftovers.get_or_init(|| remove_leftovers(options, |name| name.starts_with(&prefix)));
         }
         open_shard(options, core, &format!("{prefix}core-{core}-{}", self.folders.fetch_add(1, Ordering::Relaxed)))
     }
@@ -215,7 +223,7 @@ impl WarmState {
     /// Takes what the last run has left of a core back to the newest checkpoint in `volume`, while others have yet to join.
     pub(crate) fn roll_back(&self, worker: usize, core: CoreId, volume: &Path) {
         let slot = self.slot(worker, core);
-        if matches!(*lock(&slot.content), Content::Returned(..)) {
+        if matches!(*slot.wait_for_content(core), Content::Returned(..)) {
             // The run reports what is wrong with the volume.
             let own = newest_tables(worker, volume).unwrap_or_default().into_iter().find(|(of, _)| *of == core);
             let read_bytes = own.and_then(|own| slot.update(volume, own, Arc::default(), |loaded, _| Ok(loaded)).ok());
@@ -226,7 +234,7 @@ impl WarmState {
     /// Takes what there is for a core. Waits for a checkpoint that is being read into it.
     pub(crate) fn take(self: &Arc<Self>, worker: usize, core: CoreId) -> WarmCore {
         let slot = self.slot(worker, core);
-        let found = std::mem::replace(&mut *lock(&slot.content), Content::InUse);
+        let found = std::mem::replace(&mut *slot.wait_for_content(core), Content::InUse);
         let _running = Counted::new(&self.running_cores, 1);
         WarmCore { core, slot, found, last: LastTables::default(), process: self.clone(), _running }
     }
@@ -241,6 +249,8 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 impl WarmCore {
     /// The empty shard that the core starts with.
     pub(crate) fn open_shard(&self, options: &JobOptions) -> Result<(Shard, Option<SpillFolder>)> {
+        // The name of this core's folder in 0.2, and in a job of one process.
+        remove_leftovers(options, |name| name == format!("core-{}", self.core));
         self.process.open_shard(options, self.core)
     }
 
@@ -265,7 +275,12 @@ impl WarmCore {
         match loaded.update(|loaded| loaded.update(checkpoints, tables)) {
             Ok((loaded, read_bytes)) => {
                 let read_bytes = read_bytes + self.slot.read_bytes.swap(0, Ordering::Relaxed);
-                tracing::info!(core = self.core.0, records = tables.records(), read_bytes, "resuming from the state in memory");
+                tracing::info!(
+                    core = self.core.0,
+                    records = tables.records(),
+                    read_bytes,
+                    "resuming from state that is already loaded"
+                );
                 let (loaded, mut kept) = loaded.into_parts();
                 *shard = loaded;
                 if let Some((kept, unused)) = kept.as_mut().zip(spill.as_ref()) {
@@ -276,7 +291,7 @@ impl WarmCore {
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot resume from the state in memory; reading the whole checkpoint");
+                tracing::warn!(%error, "cannot resume from the loaded state; reading the whole checkpoint");
                 false
             }
         }
@@ -367,7 +382,9 @@ mod tests {
         let (volume, warm, memory_bytes) = (volume(), Arc::<WarmState>::default(), 64 << 20);
         let directory = volume.path().join("state");
         let options = JobOptions { memory_bytes, cores: 1, state_directory: Some(directory.clone()), ..JobOptions::default() };
-        std::fs::create_dir_all(directory.join("worker-0-core-5-9")).unwrap();
+        for leftover in ["worker-0-core-5-9", "core-0"] {
+            std::fs::create_dir_all(directory.join(leftover)).unwrap();
+        }
         let mut own = CoreState::open_warm(&options, warm.take(0, CoreId(0))).unwrap();
         let mut budget_and_folders = || {
             assert!(own.settle(0).unwrap());

@@ -91,7 +91,7 @@ fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId,
             // What is in memory already stays there.
             loaded.set_budget(if loaded.directory().is_some() { budget_bytes.max(loaded.used_bytes()) } else { usize::MAX });
             loaded.update(|shard| shard.update(&mut checkpoints, &tables)).map(|(loaded, read_bytes)| {
-                tracing::info!(core = core.0, read_bytes, "merging vnodes that are in memory");
+                tracing::info!(core = core.0, read_bytes, "merging vnodes that are already loaded");
                 CoreState::of(loaded.into_parts())
             })
         }

@@ -102,7 +102,7 @@ impl LoadedShard {
             if !overwritten.is_empty() && shard.records() != next.records() {
                 has_lost_keys = true;
                 for id in point_ids(&shard) {
-                    remove_vnodes(&mut shard, id, next.vnode_count(), &overwritten.iter().copied().collect());
+                    remove_vnodes(&mut shard, id, next.vnode_count(), &overwritten.iter().copied().collect())?;
                 }
                 shard.retain_tables(true, |_| true);
                 added += add_blocks(checkpoints, &mut shard, next, overwritten.iter().filter_map(|part| parts.get(part)))?;
@@ -180,7 +180,7 @@ fn remove_outdated(
     for id in point_ids(shard) {
         let mut outdated = cleared.remove(&id).unwrap_or_default();
         outdated.extend(replaced);
-        remove_vnodes(shard, id, vnode_count, &outdated);
+        remove_vnodes(shard, id, vnode_count, &outdated)?;
     }
     shard.retain_tables(true, |_| true);
     Ok(())
@@ -190,11 +190,12 @@ fn point_ids(shard: &Shard) -> Vec<TableId> {
     shard.point_tables().into_iter().map(|(id, _)| id).collect()
 }
 
-fn remove_vnodes(shard: &mut Shard, table: TableId, vnode_count: u32, vnodes: &HashSet<Part>) {
+fn remove_vnodes(shard: &mut Shard, table: TableId, vnode_count: u32, vnodes: &HashSet<Part>) -> Result<(), CheckpointError> {
     if !vnodes.is_empty() {
         let is_removed = Vec::from_iter((0..vnode_count).map(|vnode| vnodes.contains(&Part::Vnode(vnode))));
-        shard.remove_by_hash(table, &|hash| is_removed[vnode_of(hash, vnode_count) as usize]);
+        shard.remove_by_hash(table, &|hash| is_removed[vnode_of(hash, vnode_count) as usize])?;
     }
+    Ok(())
 }
 
 fn add_blocks<'a>(

@@ -177,9 +177,13 @@ impl Checkpoint {
     /// An estimate of [`Shard::needed_budget_bytes`](crate::Shard::needed_budget_bytes) after a restore.
     #[must_use]
     pub fn needed_budget_bytes(&self) -> usize {
-        // An index entry for each record, a directory entry for each page, and a first key for each ordered block.
-        let directory = |block: &format::BlockLocation| block.bytes as usize / if block.part == Part::Ordered { 12 } else { 64 };
-        self.records() as usize * 24 + self.body.blocks.iter().map(directory).sum::<usize>()
+        const INDEX_BYTES_PER_RECORD: usize = 24;
+        // How many bytes on the device take one in memory: for a page's directory entry, and for an ordered block's first key.
+        const POINT_RATIO: usize = 64;
+        const ORDERED_RATIO: usize = 12;
+        let ratio = |part| if part == Part::Ordered { ORDERED_RATIO } else { POINT_RATIO };
+        let directory = |block: &format::BlockLocation| block.bytes as usize / ratio(block.part);
+        self.records() as usize * INDEX_BYTES_PER_RECORD + self.body.blocks.iter().map(directory).sum::<usize>()
     }
 
     /// The owner's note (source positions, watermarks).

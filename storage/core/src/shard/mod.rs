@@ -324,19 +324,35 @@ impl Shard {
         vnodes: std::ops::Range<u32>,
         has_ordered: impl Fn(TableId, &[u8]) -> bool,
     ) -> u64 {
-        let (before, removed) = (self.records(), Vec::from_iter((0..vnode_count).map(|vnode| vnodes.contains(&vnode))));
-        self.remove_chosen(&removed, &mut |table, key| has_ordered(table, key));
+        let (before, is_removed) = (self.records(), |hash| vnodes.contains(&crate::checkpoint::vnode_of(hash, vnode_count)));
+        for table in self.point.values_mut() {
+            let mut cursor = Some(0);
+            while let Some(at) = cursor {
+                cursor = table.remove_by_hash(at, is_removed);
+            }
+        }
+        self.remove_ordered(&mut |table, key| has_ordered(table, key));
         before - self.records()
     }
 
     /// Like [`remove_vnodes`](Self::remove_vnodes), for any set of vnodes: `is_removed` has an element for each vnode.
-    pub fn remove_chosen(&mut self, is_removed: &[bool], has_ordered: &mut dyn FnMut(TableId, &[u8]) -> bool) {
+    /// It [makes room](Self::make_room) as it goes.
+    pub fn remove_chosen(
+        &mut self,
+        is_removed: &[bool],
+        has_ordered: &mut dyn FnMut(TableId, &[u8]) -> bool,
+    ) -> Result<(), StoreError> {
         if is_removed.contains(&true) {
             let vnode_of = |hash| crate::checkpoint::vnode_of(hash, is_removed.len() as u32) as usize;
             for id in Vec::from_iter(self.point.keys().copied()) {
-                self.remove_by_hash(id, &|hash| is_removed[vnode_of(hash)]);
+                self.remove_by_hash(id, &|hash| is_removed[vnode_of(hash)])?;
             }
         }
+        self.remove_ordered(has_ordered);
+        self.failure().map_or(Ok(()), Err)
+    }
+
+    fn remove_ordered(&mut self, has_ordered: &mut dyn FnMut(TableId, &[u8]) -> bool) {
         for (id, table) in &mut self.ordered {
             let mut gone = Vec::new();
             table.for_each(|key, _| {

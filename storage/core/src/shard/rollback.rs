@@ -142,12 +142,12 @@ impl Shard {
     }
 
     /// Removes the records of a point table whose hash `is_removed` accepts. Visits all.
-    pub(crate) fn remove_by_hash(&mut self, id: TableId, is_removed: &impl Fn(u64) -> bool) {
+    pub(crate) fn remove_by_hash(&mut self, id: TableId, is_removed: &impl Fn(u64) -> bool) -> Result<(), StoreError> {
         let mut cursor = Some(0);
         while let Some((at, table)) = cursor.zip(self.point.get_mut(&id)) {
             cursor = table.remove_by_hash(at, is_removed);
-            // An error of the device stays in the page store, and the removals themselves need no room.
-            let _ = self.make_room();
+            self.make_room()?;
         }
+        Ok(())
     }
 }

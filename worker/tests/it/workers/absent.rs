@@ -148,7 +148,7 @@ fn survivors_share_the_vnodes_of_a_lost_worker_until_it_is_back() {
     let absent = lose(&mut pods, &mut job, 1);
     rescale_without(&mut pods, 3, &absent);
     assert_eq!(vnodes(&pods, 0), [128, 0, 128]);
-    assert!([0, 2].iter().all(|worker| !logged(&pods, *worker, "merging vnodes that are in memory", "core").is_empty()));
+    assert!([0, 2].iter().all(|worker| !logged(&pods, *worker, "merging vnodes that are already loaded", "core").is_empty()));
     job.make_progress();
     pods.start(1);
     await_all_at_home(&pods);

@@ -150,7 +150,7 @@ fn new_vnodes_are_fetched_and_loaded_while_rows_flow() {
         rescale(&mut pods, workers);
         let late = logged(&pods, importer, "fetched vnodes", "bytes").split_off(earlier);
         assert!(late.iter().sum::<u64>() * 4 < early_bytes, "{late:?} after {early_bytes}");
-        assert_eq!(logged(&pods, importer, "merging vnodes that are in memory", "core").len(), earlier + late.len());
+        assert_eq!(logged(&pods, importer, "merging vnodes that are already loaded", "core").len(), earlier + late.len());
         assert!(!pods.path(importer, "work/.transfer/prefetched").exists());
         job.make_progress();
     }
@@ -204,7 +204,7 @@ fn with_a_bucket_workers_keep_their_processes_too() {
         assert!(warm_starts(&pods, 1) > before, "worker 1 of {workers} has read its state");
         job.make_progress();
     }
-    assert!(!logged(&pods, 1, "merging vnodes that are in memory", "core").is_empty(), "worker 0 has passed the vnodes on");
+    assert!(!logged(&pods, 1, "merging vnodes that are already loaded", "core").is_empty(), "worker 0 has passed the vnodes on");
     rescale(&mut pods, 1);
     job.make_progress();
     job.await_all_rows();

@@ -66,7 +66,7 @@ impl Counts {
     #[track_caller]
     fn await_warm(&self, worker: usize, cores: usize) {
         until("cores to resume from the state that is loaded", || {
-            let read = logged(&self.pods, worker, "resuming from the state in memory", "read_bytes");
+            let read = logged(&self.pods, worker, "resuming from state that is already loaded", "read_bytes");
             holds(read.len() >= cores && read.last().is_some_and(|bytes| *bytes < (KEYS * KEY_BYTES / 12) as u64), read)
         });
     }
@@ -92,9 +92,9 @@ fn state_on_disk_stays_loaded_through_a_failover_and_a_rescale() {
     await_copies(&job.pods, 1);
     job.check();
 
-    let before = logged(&job.pods, 0, "resuming from the state in memory", "core").len();
+    let before = logged(&job.pods, 0, "resuming from state that is already loaded", "core").len();
     rescale(&mut job.pods, 4);
     job.check();
     job.await_warm(0, before + 1);
-    assert!(!logged(&job.pods, 3, "merging vnodes that are in memory", "core").is_empty());
+    assert!(!logged(&job.pods, 3, "merging vnodes that are already loaded", "core").is_empty());
 }
