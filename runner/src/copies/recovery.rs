@@ -17,6 +17,8 @@ use super::{Copies, Settings};
 /// Where a worker's state is.
 enum Whereabouts {
     Home,
+    /// The home is up to date, but another worker runs the seat.
+    Standby,
     /// This worker runs the seat, and will bring the home up to date.
     HeldBy(usize),
     /// Nobody runs it, or the start has yet to claim it.
@@ -46,7 +48,7 @@ impl Copies {
         let link = Link { copies: self, transport, seat, generation: 0, is_cancelled };
         let recover = || loop {
             match find(&link, patience)? {
-                (Whereabouts::Home, _) => return Ok(()),
+                (Whereabouts::Home | Whereabouts::Standby, _) => return Ok(()),
                 (Whereabouts::HeldBy(holder), _) => {
                     match copy_from(&Link { generation: self.standing(seat).promised, ..link }, holder, true) {
                         Err(Trouble::Peer(_) | Trouble::Changed | Trouble::InUse | Trouble::Superseded) => {
@@ -75,24 +77,26 @@ impl Copies {
     }
 
     /// Waits while another worker runs this one's seat and has not brought this volume up to date, so that the job doesn't stop
-    /// for that long.
+    /// for that long. Returns whether it is now a standby for its seat, which its own record may not say yet.
     pub(crate) fn wait_for_repair(
         &self,
         transport: &dyn Transport,
         patience: Duration,
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let link = Link { copies: self, transport, seat: self.settings.ordinal, generation: 0, is_cancelled };
-        let wait = || {
-            while let (Whereabouts::HeldBy(holder), _) = find(&link, patience)? {
-                link.wait_for(format!("worker {holder}, which does its work, to bring its volume up to date"))?;
+        let wait = || loop {
+            match find(&link, patience)?.0 {
+                Whereabouts::HeldBy(holder) => {
+                    link.wait_for(format!("worker {holder}, which does its work, to bring its volume up to date"))?;
+                }
+                found => return Ok(matches!(found, Whereabouts::Standby)),
             }
-            Ok(())
         };
         self.finish(wait())
     }
 
-    fn finish(&self, outcome: Outcome<()>) -> Result<()> {
+    fn finish<T>(&self, outcome: Outcome<T>) -> Result<T> {
         self.set_wait(self.settings.ordinal, None);
         outcome.map_err(|trouble| trouble.diagnostic(self.settings.ordinal))
     }
@@ -119,7 +123,7 @@ fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
         let position = survey.answers.get(&seat).and_then(|standing| standing.position);
         let is_whole = position.is_some_and(|(generation, _)| record.holder != seat || generation >= record.generation);
         if record.current.contains(&seat) && is_whole {
-            return Ok((Whereabouts::Home, false));
+            return Ok((if record.holder == seat { Whereabouts::Home } else { Whereabouts::Standby }, false));
         }
         if record.holder != seat && survey.answers.get(&record.holder).is_some_and(|standing| standing.is_in_use) {
             return Ok((Whereabouts::HeldBy(record.holder), false));

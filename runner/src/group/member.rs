@@ -75,9 +75,8 @@ impl Runner<'_> {
             if let Some(copies) = &group.copies {
                 spawn(scope, "copies", move || maintenance::run(group, copies, &maintenance_end))?;
             }
-            self.wait_for_repair(group, events)?;
             // The job goes on without this worker until it has loaded its state.
-            if group.copies().is_some_and(|copies| copies.standbys(group.ordinal).contains(&group.ordinal)) {
+            if self.wait_for_repair(group, events)? {
                 let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
                 while !loading.is_finished() {
                     events.idle();
@@ -121,14 +120,17 @@ impl Runner<'_> {
     }
 
     /// A worker that takes its seat back before its volume is current would stop the job until it has fetched the rest.
-    fn wait_for_repair(&self, group: &Group, events: &mut dyn Events) -> Result<()> {
-        let (Some(copies), events, failure) = (group.copies(), RefCell::new(events), RefCell::new(None)) else { return Ok(()) };
+    /// Returns whether another worker does its work.
+    fn wait_for_repair(&self, group: &Group, events: &mut dyn Events) -> Result<bool> {
+        let (Some(copies), events, failure) = (group.copies(), RefCell::new(events), RefCell::new(None)) else {
+            return Ok(false);
+        };
         let is_cancelled = || {
             events.borrow_mut().idle();
             self.stop.is_requested() || group.renew().map_err(|error| failure.replace(Some(error))).is_err()
         };
         match copies.wait_for_repair(&*group.node, group.takeover_time(), &is_cancelled) {
-            Err(error) if error.code == Code::RunInterrupted => failure.take().map_or(Ok(()), Err),
+            Err(error) if error.code == Code::RunInterrupted => failure.take().map_or(Ok(false), Err),
             waited => waited,
         }
     }
