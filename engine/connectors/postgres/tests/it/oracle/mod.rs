@@ -120,8 +120,9 @@ fn generated_joins_have_the_rows_of_postgresql_in_every_order_and_strategy() {
                  WHERE x.{a} = y.{b} AND y.{c} = z.{d} AND z.{text} = x.{text} AND x.{e} {op} z.{f}"
             )
         };
-        let cases = with_answers(&server, (0..6).map(|_| query()).collect());
-        assert!(cases.len() == 6 && cases.iter().any(|(_, rows)| !rows.is_empty()), "seed {seed}");
+        let mut attempts = (0..10).map(|_| with_answers(&server, (0..6).map(|_| query()).collect()));
+        let cases = attempts.find(|cases| cases.iter().any(|(_, rows)| !rows.is_empty())).unwrap_or_default();
+        assert_eq!(cases.len(), 6, "seed {seed}");
         let orders =
             ["x, y", "y, x", "x, z", "z, x", "y, z", "z, y"].map(|order| ("auto", format!("/*+ JOIN_ORDER({order}) */")));
         for (strategy, hint) in ["auto", "delta", "pairwise"].map(|strategy| (strategy, String::new())).into_iter().chain(orders)
