@@ -176,7 +176,7 @@ bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DU
 bench-cluster: services ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
 	cargo build --release --locked --bin tiderace
 	worker/benches/cluster "$(TIDERACE)" $(CLUSTER)
-	$(if $(CLUSTER),,for case in 4:copies 40:copies 40:spilled 4:s3; do KEYS=$${case%:*}000000 worker/benches/failover "$(TIDERACE)" $${case#*:}; done)
+	$(if $(CLUSTER),,for case in 4:copies 40:copies 40:spilled; do KEYS=$${case%:*}000000 worker/benches/failover "$(TIDERACE)" $${case#*:}; done)
 
 bench-state: setup ## Measure the cost of checkpoints, state larger than memory, restores and rescales (STATE="spill restore" selects)
 	cargo build --release --locked --bin tiderace
