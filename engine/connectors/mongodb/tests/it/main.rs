@@ -6,5 +6,6 @@ mod connections;
 mod failures;
 mod job;
 mod options;
+mod running;
 mod server;
 mod values;
