@@ -15,7 +15,7 @@ export NO_PROXY := $(no_proxy)
 TIDERACE := $(CARGO_TARGET_DIR)/$(addsuffix /,$(CARGO_BUILD_TARGET))release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions check-arm64 test-package e2e e2e-core
+.PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions test-mysql-versions check-arm64 test-package e2e e2e-core
 .PHONY: bench-tpch test-tpc deploy release lint-workflows test-release test-deploy
 .PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
@@ -33,12 +33,13 @@ services: ## Also install the servers, clients and browser that tests use
 	@e2e/services/redis.sh install
 	@e2e/services/s3.sh install
 	@e2e/services/mongodb.sh install
+	@e2e/services/mysql.sh install
 	@e2e/services/iceberg-rest.sh install
 	@e2e/services/lake-tools.sh install
 	@e2e/services/sql-clients.sh install
 	@e2e/services/browser.sh install
 
-run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg and MongoDB)
+run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg, MongoDB and MySQL)
 	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
 	@echo
 	"$(TIDERACE)" run examples/bids-by-channel.yaml -D events=$(EVENTS)
@@ -52,7 +53,7 @@ test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continue
 test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
 	@.ci/setup services
 	+@TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
-	  test-tpc test-postgres-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
+	  test-tpc test-postgres-versions test-mysql-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
 
 test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
@@ -98,6 +99,9 @@ test-tpc: ## Check the TPC-H and TPC-DS queries over changing tables against Duc
 test-postgres-versions:
 	@command -v micromamba >/dev/null || exec .ci/skip "other versions of PostgreSQL need micromamba"; \
 	for version in 13 18; do TIDERACE_PG_VERSION=$$version cargo test --locked -p tiderace-postgres -p tiderace-compat --test it -- --quiet; done
+
+test-mysql-versions:
+	TIDERACE_MYSQL_VERSION=9.6 cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet
 
 check-arm64:
 	.ci/arm64

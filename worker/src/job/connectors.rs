@@ -25,6 +25,8 @@ const FEATURES: &[fn(Connectors) -> Connectors] = &[
     tiderace_iceberg::register,
     #[cfg(feature = "mongodb")]
     tiderace_mongodb::register,
+    #[cfg(feature = "mysql")]
+    tiderace_mysql::register,
     #[cfg(feature = "schemas")]
     tiderace_schemas::register,
 ];

@@ -17,6 +17,8 @@ mod local;
 mod machines;
 #[cfg(feature = "mongodb")]
 mod mongodb;
+#[cfg(feature = "mysql")]
+mod mysql;
 mod orders;
 pub(crate) mod pods;
 #[cfg(feature = "postgres")]

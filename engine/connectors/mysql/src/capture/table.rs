@@ -1,0 +1,150 @@
+//! One table of a capture: its rows and its position, which reach its reader together or not at all.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+
+use serde_json::Value;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::SourceBatch;
+
+use crate::catalog::{Description, Variables};
+use crate::client::{Attempt, Connection, Fault, START_OVER};
+use crate::offset::{Key, Progress, TableOffset};
+use crate::options::Settings;
+use crate::rows::{Batches, Form, Row};
+use crate::statements::Captured;
+
+/// How many keys one query compares.
+const COMPARED_KEYS_MAX: usize = 256;
+
+pub struct Delivery {
+    pub rows: Vec<SourceBatch>,
+    /// The entries of the position that may have changed.
+    pub entries: Vec<(u64, Value)>,
+    pub is_snapshot_complete: bool,
+}
+
+/// An old or new row from the log, during the snapshot.
+pub(super) struct Change {
+    pub key: Key,
+    pub row: Row,
+    pub forms: Arc<[Form]>,
+    pub weight: i64,
+    pub time_us: i64,
+    /// The snapshot may not see it.
+    pub is_recent: bool,
+}
+
+pub struct Table {
+    pub(super) settings: Arc<Settings>,
+    pub(super) offset: Arc<TableOffset>,
+    pub(super) description: Description,
+    pub(super) batches: Batches,
+    /// Changes whose keys have yet to be compared with the last key of the snapshot.
+    pub(super) undecided: Vec<Change>,
+    /// The last recent change of each key that the snapshot has not reached. It replaces what the snapshot finds.
+    pub(super) recent: HashMap<Key, Change>,
+    delivered: Arc<TableOffset>,
+    reader: SyncSender<Delivery>,
+}
+
+impl Table {
+    pub fn new(settings: &Arc<Settings>, offset: TableOffset, reader: SyncSender<Delivery>) -> Result<Self> {
+        let (offset, (description, undecided, recent)) = (Arc::new(offset), Default::default());
+        let (settings, batches) = (settings.clone(), Batches::new(settings)?);
+        Ok(Self { settings, delivered: offset.clone(), offset, description, batches, undecided, recent, reader })
+    }
+
+    pub(super) fn offset_mut(&mut self) -> &mut TableOffset {
+        Arc::make_mut(&mut self.offset)
+    }
+
+    pub(super) fn has_moved(&self) -> bool {
+        self.offset != self.delivered
+    }
+
+    pub(super) fn complete(&mut self) {
+        let offset = self.offset_mut();
+        (offset.progress, offset.order) = (Progress::Complete, Vec::new());
+    }
+
+    pub(super) fn captured(&self, variables: &Variables) -> Captured<'_> {
+        let Settings { database, table, allows_cascades, .. } = &*self.settings;
+        let ignores_case = variables.get("lower_case_table_names") != "0";
+        Captured { database, table, ignores_case, allows_cascades: *allows_cascades, types: &self.offset.types }
+    }
+
+    /// The error for a change that the job can't follow; `why` continues the table's name.
+    pub(super) fn changed(&self, why: &str) -> Fault {
+        Diagnostic::new(Code::CapturedTableChanged, format!("table {} {why}", self.settings.full_name())).hint(START_OVER).into()
+    }
+
+    pub(super) fn describe(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
+        let has_rows = self.delivered.progress != Progress::NotStarted;
+        self.description = Description::read(connection, &self.settings, variables, has_rows, !self.offset.is_complete())?;
+        let (mut types, order) = (self.description.types(&self.settings), self.description.order());
+        if matches!(self.offset.progress, Progress::Through(_)) && self.offset.order != order {
+            return Err(self.changed("has got another primary key or collation during its snapshot"));
+        }
+        // The log has yet to show how the types have changed since the job's position.
+        for (name, kind) in types.iter_mut().filter(|_| has_rows) {
+            self.offset.types.get(name).into_iter().for_each(|known| kind.clone_from(known));
+        }
+        let offset = self.offset_mut();
+        (offset.types, offset.order) = (types, order);
+        Ok(())
+    }
+
+    /// Emits the undecided changes of the keys that the snapshot has passed, and keeps the others if they are recent.
+    pub(super) fn decide(&mut self, connection: &mut Connection) -> Attempt<()> {
+        let passed = self.are_passed(connection, &Vec::from_iter(self.undecided.iter().map(|change| &change.key)))?;
+        for (change, is_passed) in self.undecided.drain(..).zip(passed) {
+            if is_passed {
+                self.batches.push(&change.row, &change.forms, change.weight, change.time_us)?;
+            } else if change.is_recent {
+                self.recent.insert(change.key.clone(), change);
+            }
+        }
+        Ok(())
+    }
+
+    /// Emits the rows that recent changes have left at the keys that the snapshot has passed.
+    pub(super) fn emit_recent(&mut self, connection: &mut Connection) -> Attempt<()> {
+        let keys = Vec::from_iter(self.recent.keys());
+        let passed = keys.iter().zip(self.are_passed(connection, &keys)?).filter(|(_, is_passed)| *is_passed);
+        for key in Vec::from_iter(passed.map(|(key, _)| Key::clone(key))) {
+            if let Some(change) = self.recent.remove(&key).filter(|change| change.weight > 0) {
+                self.batches.push(&change.row, &change.forms, 1, change.time_us)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Only the server knows its collations.
+    fn are_passed(&self, connection: &mut Connection, keys: &[&Key]) -> Attempt<Vec<bool>> {
+        let Progress::Through(last) = &self.offset.progress else { return Ok(vec![self.offset.is_complete(); keys.len()]) };
+        let (last, mut answers) = (last.join(", "), Vec::new());
+        for keys in keys.chunks(COMPARED_KEYS_MAX) {
+            let comparisons = Vec::from_iter(keys.iter().map(|key| format!("({}) <= ({last})", key.join(", "))));
+            let [digits] = connection.row(&format!("SELECT concat({})", comparisons.join(", ")))?;
+            answers.extend(digits.bytes().map(|digit| digit == b'1'));
+        }
+        if answers.len() == keys.len() { Ok(answers) } else { Err(Fault::Malformed("comparison of keys")) }
+    }
+
+    pub(super) fn deliver(&mut self, log: Option<(u64, Value)>) -> Attempt<()> {
+        let own = self.has_moved().then(|| self.offset.entry());
+        let (rows, entries) = (self.batches.take()?, log.into_iter().chain(own).collect());
+        let delivery = Delivery { rows, entries, is_snapshot_complete: self.offset.is_complete() };
+        self.delivered = self.offset.clone();
+        self.reader.send(delivery).map_err(|_| Fault::Cancelled)
+    }
+
+    /// Returns to the last delivery after a failed attempt.
+    pub(super) fn roll_back(&mut self) -> Attempt<()> {
+        self.offset = self.delivered.clone();
+        self.undecided.clear();
+        Ok(self.batches.take().map(drop)?)
+    }
+}

@@ -1,0 +1,72 @@
+//! Errors of the server and the network, classified by whether a retry may help.
+
+use tiderace_base::error::{Code, Diagnostic};
+
+use super::{Cursor, Server};
+
+pub const START_OVER: &str = "to take a new snapshot, start the job without its checkpoints and write to new targets";
+
+/// Too many connections, shutdowns, lock timeouts, killed queries,  and a table that was rebuilt.
+const TRANSIENT: &[u64] = &[1040, 1053, 1152, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1317, 1412, 3024, 3032, 4031];
+const LOG_UNREADABLE: u64 = 1236;
+const DENIED: &[u64] = &[1044, 1045, 1130, 1142, 1143, 1227];
+
+pub type Attempt<T> = Result<T, Fault>;
+
+#[derive(Debug)]
+pub enum Fault {
+    Unavailable(String),
+    /// The server can't send its log, perhaps only for now.
+    LogUnreadable(String),
+    Denied(String),
+    Refused(String),
+    /// The server has sent something that can't be parsed; says what.
+    Malformed(&'static str),
+    /// The job can't continue.
+    Job(Diagnostic),
+    /// The job has ended.
+    Cancelled,
+}
+
+impl From<Diagnostic> for Fault {
+    fn from(error: Diagnostic) -> Self {
+        Self::Job(error)
+    }
+}
+
+impl From<std::io::Error> for Fault {
+    fn from(error: std::io::Error) -> Self {
+        let is_closed = error.kind() == std::io::ErrorKind::UnexpectedEof;
+        Self::Unavailable(if is_closed { "it has closed the connection".to_owned() } else { error.to_string() })
+    }
+}
+
+impl Fault {
+    /// Parses an error packet after its first byte.
+    pub(super) fn of_server(mut packet: Cursor<'_>) -> Self {
+        let code = packet.little(2).unwrap_or(0);
+        let message = packet.0.strip_prefix(b"#").and_then(|rest| rest.get(5..)).unwrap_or(packet.0);
+        let why = format!("{} (error {code})", String::from_utf8_lossy(message));
+        match code {
+            LOG_UNREADABLE => Self::LogUnreadable(why),
+            _ if TRANSIENT.contains(&code) => Self::Unavailable(why),
+            _ if DENIED.contains(&code) => Self::Denied(why),
+            _ => Self::Refused(why),
+        }
+    }
+
+    pub fn diagnose(self, server: &Server) -> Diagnostic {
+        let unreadable = |code, why: &str| Diagnostic::new(code, format!("cannot read from {server}: {why}"));
+        match self {
+            Self::Unavailable(why) => unreadable(Code::SourceUnavailable, &why).hint("check 'hostname' and 'port'").of_outage(),
+            Self::Denied(why) => unreadable(Code::DatabaseRefused, &why).hint(
+                "check 'username' and 'password'; the user needs SELECT on the table, and REPLICATION SLAVE and REPLICATION CLIENT",
+            ),
+            Self::LogUnreadable(why) => unreadable(Code::ChangesGone, &why).hint(format!("try a replica; {START_OVER}")),
+Self::Refused(why) => unreadable(Code::DatabaseRefused, &why),
+            Self::Malformed(what) => unreadable(Code::DatabaseRefused, &format!("it has sent an invalid {what}")),
+            Self::Job(error) => error,
+            Self::Cancelled => unreadable(Code::SourceUnavailable, "the job has ended"),
+        }
+    }
+}

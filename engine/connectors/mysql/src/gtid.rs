@@ -1,0 +1,125 @@
+//! Global transaction ids, which are the same on every server of a replication topology.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use uuid::Uuid;
+
+/// The server on which a transaction was first committed, and its tag, which is usually empty.
+type Origin = (Uuid, String);
+
+#[derive(Clone, Debug)]
+pub struct Gtid {
+    pub origin: Origin,
+    pub number: u64,
+}
+
+impl fmt::Display for Gtid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut set = GtidSet::default();
+        set.insert(self);
+        set.fmt(f)
+    }
+}
+
+/// The ranges of each origin include both ends, are sorted, and don't touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GtidSet(BTreeMap<Origin, Vec<(u64, u64)>>);
+
+impl GtidSet {
+    /// Parses the server's text, such as `3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5:7`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut set = Self::default();
+        for of_server in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let mut parts = of_server.split(':');
+            let mut origin = (Uuid::try_parse(parts.next()?).ok()?, String::new());
+            for part in parts {
+                if part.starts_with(|first: char| first.is_ascii_digit()) {
+                    let (first, last) = part.split_once('-').unwrap_or((part, part));
+                    let range: (i64, i64) = (first.parse().ok()?, last.parse().ok()?);
+                    set.add(&origin, (1..=range.1).contains(&range.0).then_some((range.0 as u64, range.1 as u64))?);
+                } else {
+                    origin.1 = Some(part.to_ascii_lowercase()).filter(|tag| (1..=32).contains(&tag.len()))?;
+                }
+            }
+        }
+        Some(set)
+    }
+
+    pub fn insert(&mut self, gtid: &Gtid) {
+        self.add(&gtid.origin, (gtid.number, gtid.number));
+    }
+
+    fn add(&mut self, origin: &Origin, (first, last): (u64, u64)) {
+        let ranges = self.0.entry(origin.clone()).or_default();
+        let start = ranges.partition_point(|range| range.1.saturating_add(1) < first);
+        let end = ranges.partition_point(|range| range.0 <= last.saturating_add(1));
+        let merged = ranges[start..end].iter().fold((first, last), |all, range| (all.0.min(range.0), all.1.max(range.1)));
+        ranges.splice(start..end, [merged]);
+    }
+
+    fn has(&self, origin: &Origin, (first, last): (u64, u64)) -> bool {
+        let ranges = self.0.get(origin).map_or(&[][..], Vec::as_slice);
+        ranges.get(ranges.partition_point(|range| range.1 < last)).is_some_and(|range| range.0 <= first)
+    }
+
+    pub fn contains(&self, gtid: &Gtid) -> bool {
+        self.has(&gtid.origin, (gtid.number, gtid.number))
+    }
+
+    pub fn includes(&self, other: &Self) -> bool {
+        other.0.iter().all(|(origin, ranges)| ranges.iter().all(|range| self.has(origin, *range)))
+    }
+
+    pub fn shares_origin_with(&self, other: &Self) -> bool {
+        other.0.keys().any(|origin| self.0.contains_key(origin))
+    }
+
+    /// As a request for the log has it. Servers before 8.3 know no tags.
+    pub fn encode(&self) -> Vec<u8> {
+        let (has_tags, count) = (self.0.keys().any(|(_, tag)| !tag.is_empty()), self.0.len() as u64);
+        let mut bytes = (if has_tags { 1 << 56 | count << 8 | 1 } else { count }).to_le_bytes().to_vec();
+        for ((uuid, tag), ranges) in &self.0 {
+            bytes.extend(uuid.as_bytes());
+            bytes.extend(has_tags.then_some(2 * tag.len() as u8));
+            bytes.extend(tag.as_bytes());
+            bytes.extend((ranges.len() as u64).to_le_bytes());
+            bytes.extend(ranges.iter().flat_map(|(first, last)| [*first, last + 1]).flat_map(u64::to_le_bytes));
+        }
+        bytes
+    }
+}
+
+impl fmt::Display for GtidSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, ((uuid, tag), ranges)) in self.0.iter().enumerate() {
+            write!(f, "{}{uuid}{}{tag}", if at > 0 { "," } else { "" }, if tag.is_empty() { "" } else { ":" })?;
+            for (first, last) in ranges {
+                if first == last { write!(f, ":{first}") } else { write!(f, ":{first}-{last}") }?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_has_what_was_inserted_in_any_order() {
+        for (step, tag) in [(1, ""), (7, "batch"), (37, "")] {
+            let gtid = |number| Gtid { origin: (Uuid::from_u128(7), tag.to_owned()), number };
+            let (mut set, mut model) = (GtidSet::default(), Vec::new());
+            for number in (0..100).map(|at| 1 + at * step % 100) {
+                let before = set.clone();
+                set.insert(&gtid(number));
+                model.push(number);
+                assert!((0..102).all(|number| set.contains(&gtid(number)) == model.contains(&number)), "{set}");
+                assert!(set.includes(&before) && !before.includes(&set));
+                assert_eq!(GtidSet::parse(&set.to_string()).as_ref(), Some(&set));
+            }
+            assert!(set.to_string().ends_with(":1-100"));
+        }
+    }
+}

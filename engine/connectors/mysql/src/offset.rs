@@ -1,0 +1,93 @@
+//! A source's position, and its stored form.
+//!
+//! The delivered rows are those within a table's [`Progress`], as the transactions of the [`LogOffset`] have left them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Value, json};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::Position;
+
+use crate::gtid::GtidSet;
+
+const LOG: u64 = 0;
+const TABLE: u64 = 1;
+
+/// The same for all tables of a capture.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LogOffset {
+    pub gtids: GtidSet,
+    /// The XA transactions that were prepared without a change to these tables, and have not ended.
+    pub prepared: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TableOffset {
+    pub progress: Progress,
+    /// The columns and collations by which the snapshot is ordered.
+    pub order: Vec<String>,
+    /// The types of the columns that the job reads, by their names in lower case.
+    pub types: BTreeMap<String, String>,
+    /// For a transaction that was read in part, the number of this table's old and new rows in that part.
+    pub partial: BTreeMap<String, u64>,
+}
+
+/// A primary key, as SQL literals.
+pub type Key = Vec<String>;
+
+/// How far the snapshot has come.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Progress {
+    #[default]
+    NotStarted,
+    Through(Key),
+    Complete,
+}
+
+impl Serialize for GtidSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for GtidSet {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("invalid GTIDs"))
+    }
+}
+
+impl LogOffset {
+    pub fn read(position: &Position) -> Result<Option<Self>> {
+        read(position, LOG)
+    }
+
+    pub fn entry(&self) -> (u64, Value) {
+        (LOG, json!(self))
+    }
+}
+
+impl TableOffset {
+    pub fn read(position: &Position) -> Result<Option<Self>> {
+        read(position, TABLE)
+    }
+
+    pub fn entry(&self) -> (u64, Value) {
+        (TABLE, json!(self))
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.progress == Progress::Complete
+    }
+
+    pub fn is_consistent(&self) -> bool {
+        self.is_complete() && self.partial.is_empty()
+    }
+}
+
+fn read<T: DeserializeOwned>(position: &Position, entry: u64) -> Result<Option<T>> {
+    let damaged = |_| Diagnostic::new(Code::CheckpointDamaged, "cannot parse the position of a 'mysql-cdc' table");
+    position.get(&entry).map(|stored| T::deserialize(stored).map_err(damaged)).transpose()
+}

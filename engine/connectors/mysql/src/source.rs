@@ -1,0 +1,162 @@
+//! The planned source. A log is totally ordered, so one core reads it, and one capture serves all tables of a server.
+
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use arrow::datatypes::SchemaRef;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
+use tiderace_connect::connect::{
+    AnySource, CheckpointListener, ConnectorStatus, CoreInit, JobRun, LinkedSource, NoRows, PlannedSource, Position, Resumable,
+    SourceCapabilities, SourceReader, SourceRef, TableSpec,
+};
+
+use crate::capture::{Capture, Table};
+use crate::offset::{LogOffset, TableOffset};
+use crate::options::{Settings, Start};
+use crate::reader::{Reader, Session};
+
+/// Deliveries between the capture's thread and a reader. Each of the two holds one more.
+const DELIVERIES_MAX: usize = 1;
+
+pub fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
+    Ok(Arc::new(MysqlSource { settings: Arc::new(Settings::read(table)?), member: OnceLock::new() }))
+}
+
+struct MysqlSource {
+    settings: Arc<Settings>,
+    /// Its group, and its place there.
+    member: OnceLock<(Arc<Group>, usize)>,
+}
+
+/// The sources that share a capture.
+#[derive(Default)]
+struct Group {
+    size: usize,
+    /// The index of its first source among all of the job's.
+    id: usize,
+    run: Mutex<Run>,
+}
+
+#[derive(Default)]
+struct Run {
+    job: JobRun,
+    session: Arc<Session>,
+    /// The tables whose readers are open, with their places. The capture starts when all are.
+    opened: Vec<(usize, (Table, Option<LogOffset>))>,
+}
+
+impl std::fmt::Debug for MysqlSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+impl MysqlSource {
+    /// A source that was never linked has a group to itself.
+    fn member(&self) -> &(Arc<Group>, usize) {
+        self.member.get_or_init(|| (Arc::new(Group { size: 1, ..Group::default() }), 0))
+    }
+
+    fn can_share(&self, other: &Self) -> bool {
+        let (own, other) = (&self.settings, &other.settings);
+        own.server == other.server && own.start == other.start && !own.is_aligned && !other.is_aligned
+    }
+}
+
+impl PlannedSource for MysqlSource {
+    fn schema(&self) -> SchemaRef {
+        self.settings.schema.clone()
+    }
+
+    fn declare<'a>(&'a self, capabilities: &mut SourceCapabilities<'a>) {
+        capabilities.is_bounded = self.settings.start == Start::Snapshot;
+        capabilities.is_append_only = capabilities.is_bounded && !self.settings.is_upsert;
+        capabilities.supports_workers = true;
+        capabilities.has_transactions = true;
+        capabilities.resumable = Some(self);
+        capabilities.checkpoint_listener = Some(self);
+        capabilities.linked = Some(self);
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        *lock(&self.member().0.run) = Run { job: run.clone(), ..Run::default() };
+        Ok(())
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        let (group, place) = self.member();
+        let waits_for = (*place == 0).then(|| lock(&group.run).session.monitor.waits_for()).flatten();
+        ConnectorStatus { waits_for, ..ConnectorStatus::default() }
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        self.reopen(init, &Position::new())
+    }
+
+    fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        if init.core.0 != 0 {
+            return Ok(Box::new(NoRows));
+        }
+        let ((group, place), (sender, deliveries)) = (self.member(), sync_channel(DELIVERIES_MAX));
+        let (offset, log) = (TableOffset::read(position)?.unwrap_or_default(), LogOffset::read(position)?);
+        let (mut run, entries, mut capture) = (lock(&group.run), vec![offset.entry()], None);
+        if run.opened.is_empty() {
+            run.session = Arc::default();
+        }
+        run.opened.push((*place, (Table::new(&self.settings, offset, sender)?, log)));
+        if run.opened.len() == group.size {
+            run.opened.sort_by_key(|(place, _)| *place);
+            let (tables, bytes_max) =
+                (run.opened.drain(..).map(|(_, table)| table).collect(), run.job.buffer_bytes / (DELIVERIES_MAX + 2));
+            capture = Some(Capture::new(tables, bytes_max, run.session.monitor.clone())?);
+        }
+
+        let awaits_start = (self.settings.start == Start::Latest && run.job.checkpoints.is_some()).then(|| run.job.clone());
+        let session = run.session.clone();
+        Ok(Box::new(Reader { session, deliveries, capture, awaits_start, entries, has_splits: false, holds_watermark: true }))
+    }
+}
+
+impl Resumable for MysqlSource {
+    fn redistribute(&self, positions: &[Position], cores: usize, _workers: usize) -> Result<Vec<Position>> {
+        let mut moved = Vec::from_iter(positions.first().cloned());
+        moved.resize_with(cores, Position::new);
+        Ok(moved)
+    }
+}
+
+impl CheckpointListener for MysqlSource {
+    fn is_consistent(&self, positions: &[Position]) -> bool {
+        positions.iter().filter_map(|position| TableOffset::read(position).ok()?).all(|offset| offset.is_consistent())
+    }
+}
+
+impl LinkedSource for MysqlSource {
+    fn link(&self, sources: &[AnySource<'_>], _sinks: &[&str]) -> Vec<Diagnostic> {
+        let all: Vec<(usize, &Self)> =
+            sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.as_any()?.downcast_ref()?))).collect();
+        let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)).filter(|_| self.member.get().is_none())
+        else {
+            return Vec::new();
+        };
+        let later = all[own + 1..].iter().map(|(_, source)| *source).filter(|other| self.can_share(other));
+        let members = Vec::from_iter(std::iter::once(self).chain(later));
+        let group = Arc::new(Group { size: members.len(), id: all[own].0, ..Group::default() });
+        members.iter().zip(0..).for_each(|(source, place)| _ = source.member.get_or_init(|| (group.clone(), place)));
+        let apart =
+            all[..own].iter().map(|(_, other)| &other.settings).find(|other| other.server.has_address_of(&self.settings.server));
+        let warning = |other: &Arc<Settings>| {
+            let (first, second) = (&other.name, &self.settings.name);
+            let message =
+                format!("tables `{first}` and `{second}` are read independently, so results can show part of a transaction");
+            Diagnostic::new(Code::CaptureNotSetUp, message)
+                .hint("before the job's first start, give them the same connection options and startup mode, and no watermark alignment")
+        };
+        apart.map(warning).into_iter().collect()
+    }
+
+    fn lockstep_group(&self) -> Option<usize> {
+        self.member.get().filter(|(group, _)| group.size > 1).map(|(group, _)| group.id)
+    }
+}
