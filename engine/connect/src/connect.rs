@@ -30,7 +30,7 @@ pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors
 pub use crate::table::secrets::Secrets;
 pub use crate::table::table_options;
 #[doc(hidden)]
-pub use crate::table::{connectors::matches_pattern, roles::Role as OptionRole};
+pub use crate::table::{connectors::matches_pattern, jdbc, roles::Role as OptionRole};
 #[doc(hidden)]
 pub use crate::traits::composite;
 #[doc(hidden)]

@@ -165,6 +165,8 @@ impl Connector {
 pub struct Connectors {
     connectors: Arc<Vec<Connector>>,
     formats: Arc<Vec<&'static RecordFormat>>,
+    /// See [`super::jdbc`].
+    pub(super) jdbc_for_mysql: Option<Arc<Connector>>,
 }
 
 impl Default for Connectors {
@@ -172,6 +174,7 @@ impl Default for Connectors {
         static BUILT_IN: LazyLock<Connectors> = LazyLock::new(|| Connectors {
             connectors: Arc::new(connectors().iter().map(built_in).collect()),
             formats: Arc::new(TEXT_FORMATS.iter().collect()),
+            jdbc_for_mysql: None,
         });
         BUILT_IN.clone()
     }

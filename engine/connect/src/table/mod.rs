@@ -3,6 +3,7 @@
 pub mod connectors;
 pub mod description;
 pub mod edits;
+pub mod jdbc;
 pub mod options;
 pub mod registry;
 pub mod roles;

@@ -5,11 +5,14 @@
 //! ```
 //! See `docs/design/mysql.md` for why each change counts once.
 
+#![allow(dead_code, reason = "the sink is not complete")]
+
 mod binlog;
 mod capture;
 mod catalog;
 mod client;
 mod gtid;
+mod jdbc;
 mod offset;
 mod options;
 mod reader;

@@ -13,8 +13,8 @@ mod server;
 mod tls;
 mod values;
 
-use tiderace_base::error::Result;
-use tiderace_connect::connect::{Connector, Connectors, EditRules, OptionEffect, OptionSpec, OptionType, Options};
+use tiderace_connect::connect::jdbc::{check_refused, refused};
+use tiderace_connect::connect::{Connector, Connectors, EditRules, OptionEffect};
 
 /// Adds `postgres-cdc` and `jdbc`.
 #[must_use]
@@ -24,24 +24,5 @@ pub fn register(connectors: Connectors) -> Connectors {
         (OptionEffect::Location, &["database-name", "schema-name", "table-name"]),
         (OptionEffect::None, &["slot.name", "debezium.publication.name"]),
     ]);
-    let jdbc = Connector::new(&jdbc::SPEC).of_running(jdbc::RUNTIME_OPTIONS);
-    let jdbc_rules = EditRules::new(&[(OptionEffect::Location, &["table-name"]), (OptionEffect::None, &["scan.fetch-size"])]);
-    connectors.with_connector(cdc.with_edit_rules(cdc_rules)).with_connector(jdbc.with_edit_rules(jdbc_rules))
-}
-
-/// An option of Flink that would have no effect; `doc` is "Not supported: " and the reason.
-const fn refused(key: &'static str, doc: &'static str) -> OptionSpec {
-    OptionSpec::new(key, OptionType::Text).doc(doc)
-}
-
-/// Fails if the first of `specs` that covers a given option is a [`refused`] one.
-fn check_refused(options: &Options, specs: &[OptionSpec]) -> Result<()> {
-    for (key, _) in options.iter() {
-        if let Some(why) = specs.iter().find(|spec| spec.covers(key)).and_then(|spec| spec.doc.strip_prefix("Not supported: ")) {
-            return Err(options
-                .invalid(key, format!("is not supported: {}", why.trim_end_matches('.')))
-                .hint("remove the option"));
-        }
-    }
-    Ok(())
+    connectors.with_connector(cdc.with_edit_rules(cdc_rules)).with_connector(jdbc::connector())
 }

@@ -3,7 +3,7 @@
 use std::io::{BufReader, Read, Write};
 use std::sync::Arc;
 
-use openssl::ssl::{HandshakeError, Ssl};
+use openssl::ssl::HandshakeError;
 use openssl::x509::X509VerifyResult;
 use tiderace_base::error::{Code, Diagnostic};
 
@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 const QUERY: u8 = 3;
 
 /// Values come as they are stored, whatever the server's defaults. A job that is slow doesn't lose its connection.
-const SESSION: &str = "SET time_zone = '+00:00', sql_mode = '', character_set_results = NULL, autocommit = 1, \
+const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', character_set_results = NULL, autocommit = 1, \
     transaction_isolation = 'REPEATABLE-READ', completion_type = 0, max_execution_time = 0, \
     sql_select_limit = 18446744073709551615, net_write_timeout = 3600, wait_timeout = 3600";
 
@@ -42,8 +42,8 @@ impl Connection {
         Self { stream: BufReader::with_capacity(BUFFER_BYTES, stream), packet: Vec::new(), sequence }
     }
 
-    pub(super) fn encrypted(self, session: Ssl) -> Attempt<Self> {
-        match session.connect(self.stream.into_inner()) {
+    pub(super) fn encrypted(self, server: &Server) -> Attempt<Self> {
+        match server.tls_session()?.connect(self.stream.into_inner()) {
             Ok(stream) => Ok(Self::over(Box::new(stream), self.sequence)),
             Err(HandshakeError::SetupFailure(error)) => Err(Fault::Refused(error.to_string())),
             Err(HandshakeError::Failure(failed) | HandshakeError::WouldBlock(failed)) => {
@@ -52,9 +52,11 @@ impl Connection {
                     return Err(Fault::Unavailable(format!("the TLS handshake has failed: {}", failed.error())));
                 }
                 let error = Diagnostic::new(Code::DatabaseRefused, format!("MySQL's certificate is not trusted: {verdict}"));
-                Err(error
-                    .hint(format!("name its CA in '{CA}'; if it lacks the host's name, set '{TLS_MODE}' = 'verify_ca'"))
-                    .into())
+                let hint = match server.has_url {
+                    true => "name its CA in the URL's ssl-ca; if it lacks the host's name, add sslMode=VERIFY_CA".to_owned(),
+                    false => format!("name its CA in '{CA}'; if it lacks the host's name, set '{TLS_MODE}' = 'verify_ca'"),
+                };
+                Err(error.hint(hint).into())
             }
         }
     }

@@ -6,8 +6,10 @@ use super::{Cursor, Server};
 
 pub const START_OVER: &str = "to take a new snapshot, start the job without its checkpoints and write to new targets";
 
-/// Too many connections, shutdowns, lock timeouts, killed queries,  and a table that was rebuilt.
-const TRANSIENT: &[u64] = &[1040, 1053, 1152, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1317, 1412, 3024, 3032, 4031];
+/// Too many connections, shutdowns, lock timeouts, deadlocks, killed queries, a table that was rebuilt, and a server that is
+/// read-only.
+const TRANSIENT: &[u64] =
+    &[1040, 1053, 1152, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1290, 1317, 1412, 1836, 3024, 3032, 3101, 4031];
 const LOG_UNREADABLE: u64 = 1236;
 const DENIED: &[u64] = &[1044, 1045, 1130, 1142, 1143, 1227];
 
@@ -55,18 +57,37 @@ impl Fault {
         }
     }
 
+    /// Whether the server has refused a statement with one of these error numbers.
+    pub fn has_number(&self, numbers: &[u64]) -> bool {
+        let (Self::Refused(why) | Self::Denied(why)) = self else { return false };
+        let number = why.rsplit_once("(error ").and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
+        number.is_some_and(|number| numbers.contains(&number))
+    }
+
+    /// The error of a source.
     pub fn diagnose(self, server: &Server) -> Diagnostic {
-        let unreadable = |code, why: &str| Diagnostic::new(code, format!("cannot read from {server}: {why}"));
+        self.explain(server, "read from", Code::SourceUnavailable, "SELECT")
+    }
+
+    pub fn diagnose_sink(self, server: &Server) -> Diagnostic {
+        self.explain(server, "write to", Code::SinkUnavailable, "SELECT, INSERT, UPDATE and DELETE")
+    }
+
+    fn explain(self, server: &Server, action: &str, unavailable: Code, privileges: &str) -> Diagnostic {
+        let failed = |code, why: &str| Diagnostic::new(code, format!("cannot {action} {server}: {why}"));
+        let (address, for_log) = match server.has_url {
+            true => ("'url'", ""),
+            false => ("'hostname' and 'port'", ", and REPLICATION SLAVE and REPLICATION CLIENT"),
+        };
         match self {
-            Self::Unavailable(why) => unreadable(Code::SourceUnavailable, &why).hint("check 'hostname' and 'port'").of_outage(),
-            Self::Denied(why) => unreadable(Code::DatabaseRefused, &why).hint(
-                "check 'username' and 'password'; the user needs SELECT on the table, and REPLICATION SLAVE and REPLICATION CLIENT",
-            ),
-            Self::LogUnreadable(why) => unreadable(Code::ChangesGone, &why).hint(format!("try a replica; {START_OVER}")),
-Self::Refused(why) => unreadable(Code::DatabaseRefused, &why),
-            Self::Malformed(what) => unreadable(Code::DatabaseRefused, &format!("it has sent an invalid {what}")),
+            Self::Unavailable(why) => failed(unavailable, &why).hint(format!("check {address}")).of_outage(),
+            Self::Denied(why) => failed(Code::DatabaseRefused, &why)
+                .hint(format!("check 'username' and 'password'; the user needs {privileges} on the table{for_log}")),
+            Self::LogUnreadable(why) => failed(Code::ChangesGone, &why).hint(format!("try a replica; {START_OVER}")),
+            Self::Refused(why) => failed(Code::DatabaseRefused, &why),
+            Self::Malformed(what) => failed(Code::DatabaseRefused, &format!("it has sent an invalid {what}")),
             Self::Job(error) => error,
-            Self::Cancelled => unreadable(Code::SourceUnavailable, "the job has ended"),
+            Self::Cancelled => failed(unavailable, "the job has ended"),
         }
     }
 }

@@ -36,6 +36,9 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
     let Greeting { version, offers_tls, mut nonce } =
         parse_greeting(connection.receive()?).ok_or(Fault::Malformed("greeting"))?;
     if version.contains("MariaDB") || version.starts_with("5.") {
+        if server.has_url {
+            return Err(Fault::Refused(format!("it has the version {version}, but 'jdbc' needs MySQL 8.0.17 or later")));
+        }
         let message = format!("{server} has the version {version}, but 'mysql-cdc' needs MySQL 8.0.17 or later");
         return Err(Diagnostic::new(Code::CaptureNotSetUp, message).hint("read it through Debezium and Kafka instead").into());
     }
@@ -47,7 +50,7 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
     let header = [&capabilities.to_le_bytes()[..], &(1_u32 << 30).to_le_bytes(), &[UTF8MB4], &[0; 23]].concat();
     if is_encrypted {
         connection.send(&header)?;
-        connection = connection.encrypted(server.tls_session()?)?;
+        connection = connection.encrypted(server)?;
     }
     let password = server.password.as_bytes();
     let proof = prove(SHA2, password, &nonce)?;
@@ -69,7 +72,12 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
             [1, 4] if server.retrieves_key => vec![2],
             [1, 4] => {
                 let error = Diagnostic::new(Code::DatabaseRefused, format!("{server} asks for the password, but TLS is off"));
-                return Err(error.hint(format!("turn TLS on, or set '{KEY_RETRIEVAL}' = 'true'")).into());
+                let setting = if server.has_url {
+                    "allowPublicKeyRetrieval=true in the URL".to_owned()
+                } else {
+                    format!("'{KEY_RETRIEVAL}' = 'true'")
+                };
+                return Err(error.hint(format!("turn TLS on, or set {setting}")).into());
             }
             [1, key @ ..] if server.retrieves_key => encrypt(&xor(&terminated, &nonce), key).ok_or(Fault::Malformed("key"))?,
             _ => break,

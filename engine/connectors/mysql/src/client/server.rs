@@ -23,7 +23,7 @@ pub const PRIVATE_KEY: &str = "ssl.key";
 
 /// In the order of [`TLS_MODES`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum TlsMode {
+pub enum TlsMode {
     Disabled,
     Preferred,
     Required,
@@ -31,19 +31,22 @@ pub(super) enum TlsMode {
     VerifyIdentity,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct Server {
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) user: String,
-    pub(super) password: String,
-    pub(super) tls: TlsMode,
-    pub(super) retrieves_key: bool,
-    pub(super) timeout: Duration,
+    pub host: String,
+    pub port: u16,
+    pub user: String,
+    pub password: String,
+    pub tls: TlsMode,
+    pub retrieves_key: bool,
+    pub timeout: Duration,
+    /// How long it may be silent beyond `timeout`.
     pub heartbeat: Duration,
     /// Each a path or PEM text.
-    ca: Option<String>,
-    identity: Option<(String, String)>,
+    pub ca: Option<String>,
+    pub identity: Option<(String, String)>,
+    /// Whether its settings come from a URL of `jdbc`, whose parameters hints then name.
+    pub has_url: bool,
 }
 
 impl fmt::Display for Server {
@@ -94,6 +97,7 @@ impl Server {
             heartbeat: time("heartbeat.interval", 5)?,
             ca,
             identity: certificate.zip(key),
+            has_url: false,
         })
     }
 

@@ -7,26 +7,33 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tiderace_base::sync::lock;
+use tiderace_connect::connect::JobRun;
 
 use super::{Attempt, Fault, Server};
 
 /// How often a waiting thread checks for cancellation.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// What a capture waits for, and whether it is still wanted.
+/// What a capture or a sink waits for, and whether it is still wanted.
 #[derive(Debug, Default)]
 pub struct Monitor {
     is_cancelled: AtomicBool,
     waits_for: Mutex<Option<String>>,
+    /// It is cancelled when this run aborts.
+    run: Option<JobRun>,
 }
 
 impl Monitor {
+    pub fn of(run: &JobRun) -> Self {
+        Self { run: Some(run.clone()), ..Self::default() }
+    }
+
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
     pub fn is_cancelled(&self) -> bool {
-        self.is_cancelled.load(Ordering::Relaxed)
+        self.is_cancelled.load(Ordering::Relaxed) || self.run.as_ref().is_some_and(JobRun::is_aborted)
     }
 
     pub fn waits_for(&self) -> Option<String> {

@@ -100,7 +100,7 @@ impl Member {
 
     /// Whether the pieces wait for a later checkpoint. All members of a group give the same answer.
     pub fn holds_back(self: &Arc<Self>, pieces: &[String]) -> Result<bool> {
-        if self.group().iter().any(|member| member.settings.allows_partial_commits) {
+        if self.group().iter().any(|member| member.settings.delivery.allows_partial_commits) {
             return Ok(false);
         }
         self.held.hold(&self.settings.name, pieces).map(|()| true)

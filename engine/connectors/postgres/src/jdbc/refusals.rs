@@ -2,14 +2,13 @@
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Options;
+use tiderace_connect::connect::jdbc::DEAD_LETTER_TABLE;
 use tiderace_connect::connect::table_options::ON_ERROR;
 
 use super::block::{self, Head};
 use crate::catalog::full_name;
 use crate::connection::{Connection, literal};
 use crate::fault::{Fault, PgResult};
-
-pub const DEAD_LETTER_TABLE: &str = "sink.dead-letter-table";
 
 /// The policy for refused rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

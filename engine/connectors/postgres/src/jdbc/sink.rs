@@ -4,15 +4,16 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
+use tiderace_connect::connect::jdbc::Delivery;
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{
-    ACCEPT_LOSS, ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind,
-    RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit, parse_duration,
+    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
+    SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
 };
 
 use super::block::{Block, Target};
@@ -29,8 +30,6 @@ use crate::connection::Connection;
 use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
 use crate::server::{Preference, Server};
 
-const GUARANTEE: &str = "sink.delivery-guarantee";
-
 #[derive(Debug)]
 pub struct Settings {
     pub server: Server,
@@ -39,16 +38,8 @@ pub struct Settings {
     table: String,
     schema: SchemaRef,
     key: Vec<usize>,
-    /// `None`: exactly once if the job has checkpoints.
-    is_exactly_once: Option<bool>,
+    pub delivery: Delivery,
     commit_table: Option<String>,
-    pub allows_partial_commits: bool,
-    /// `sink.fencing`; without it the sink needs no `tiderace_writes`.
-    keeps_records: bool,
-    accepted_loss: Option<String>,
-    flush_rows: u64,
-    flush_interval: Duration,
-    retries_max: u64,
     refusals: Refusals,
     waiting: Waiting,
     /// Rows that writers have taken, and the database hasn't confirmed.
@@ -58,7 +49,7 @@ pub struct Settings {
 
 impl Settings {
     fn is_fenced(&self) -> bool {
-        self.keeps_records && !self.key.is_empty()
+        self.delivery.keeps_records && !self.key.is_empty()
     }
 
     fn connect(&self, stop: &Stop) -> PgResult<Connection> {
@@ -82,33 +73,23 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
     if !server.fallbacks.is_empty() {
         server.preference = Preference::Require(false);
     }
-    let flush_rows = options.integer("sink.buffer-flush.max-rows")?;
-    let flush_interval = options.parsed("sink.buffer-flush.interval", "a duration such as '1 s'", |text| {
-        text.parse().ok().map(Duration::from_millis).or_else(|| parse_duration(text))
-    })?;
-    let mut is_exactly_once = options.choice(GUARANTEE, super::GUARANTEES)?.map(|word| word == "exactly-once");
-    if (flush_rows.is_some() || flush_interval.is_some()) && is_exactly_once.replace(false) == Some(true) {
-        let error = options.invalid(GUARANTEE, "cannot be exactly-once together with 'sink.buffer-flush' options");
-        return Err(error.hint("remove those options; exactly-once sinks write at each checkpoint"));
-    }
+    let delivery = Delivery::read(options)?;
     let settings = Settings {
         name: spec.name.to_owned(),
         schema: spec.schema.clone(),
         key: spec.primary_key.clone(),
-        commit_table: if is_exactly_once == Some(false) { None } else { options.text("sink.commit-table").map(str::to_owned) },
-        allows_partial_commits: options.bool(super::PARTIAL_COMMITS)?.unwrap_or(false),
-        keeps_records: options.bool(super::FENCING)?.unwrap_or(true),
-        accepted_loss: options.text(ACCEPT_LOSS).map(str::to_owned),
-        flush_rows: flush_rows.filter(|rows| *rows > 0).unwrap_or(u64::MAX),
-        flush_interval: flush_interval.map_or(Duration::from_secs(1), |time| if time.is_zero() { Duration::MAX } else { time }),
-        retries_max: options.integer("sink.max-retries")?.unwrap_or(u64::MAX),
+        commit_table: if delivery.is_exactly_once == Some(false) {
+            None
+        } else {
+            options.text("sink.commit-table").map(str::to_owned)
+        },
         refusals: Refusals::read(options)?,
         waiting: Waiting::default(),
         unsent: AtomicU64::new(0),
         refused: AtomicU64::new(0),
         server,
         table,
-        is_exactly_once,
+        delivery,
     };
     Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default(), member: Mutex::default() }))
 }
@@ -123,7 +104,7 @@ struct Link {
 impl Link {
     /// Retries a transaction until the server has confirmed it.
     fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> PgResult<T>) -> Result<T> {
-        let Settings { server, waiting, retries_max, .. } = &*self.settings;
+        let Settings { server, waiting, delivery, .. } = &*self.settings;
         let mut failures = 0;
         loop {
             let connection = self.connection.take().map_or_else(|| self.settings.connect(&self.stop), Ok);
@@ -133,7 +114,7 @@ impl Link {
                     waiting.set(None);
                     return Ok(answer);
                 }
-                Err(Fault::Unavailable(why)) if u64::from(failures) < *retries_max => {
+                Err(Fault::Unavailable(why)) if u64::from(failures) < delivery.retries_max => {
                     waiting.set(Some(format!("{server}: {why}")));
                     pause(failures, &self.stop)
                 }
@@ -217,7 +198,7 @@ impl JdbcSink {
         let mut connection = settings.connect(&stop)?;
         let columns = Columns::read(&mut connection, &settings.table, &settings.schema, &settings.key)?;
         let target = columns.target();
-        let checkpoints = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false));
+        let checkpoints = run.checkpoints.as_ref().filter(|_| settings.delivery.is_exactly_once != Some(false));
         let history = run.write_history().filter(|_| settings.is_fenced());
         let check = |connection: &mut Connection| -> PgResult<()> {
             let Some(history) = history else { return Ok(()) };
@@ -260,13 +241,13 @@ impl JdbcSink {
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
-        let accepted = settings.accepted_loss.as_deref();
+        let accepted = settings.delivery.accepted_loss.as_deref();
         // Only the workers that write keep their record up to date.
         let is_writing = checkpoints.is_none() || run.worker() == 0;
         let known =
             if is_writing { KnownTable::open(&mut connection, &target.table, run, accepted)?.map(Arc::new) } else { None };
         let role = match checkpoints {
-            None if settings.keeps_records => {
+            None if settings.delivery.keeps_records => {
                 Role::AtLeastOnce(fence, Receipts::open(&mut connection, &target.table, run, accepted)?.map(Arc::new))
             }
             None => Role::AtLeastOnce(fence, None),
@@ -295,8 +276,8 @@ impl PlannedSink for JdbcSink {
         capabilities.stores_by_key = true;
         capabilities.updates_columns = true;
         capabilities.stores_instants = true;
-        capabilities.needs_one_publisher = self.settings.is_exactly_once != Some(false);
-        capabilities.is_at_least_once = self.settings.is_exactly_once == Some(false);
+        capabilities.needs_one_publisher = self.settings.delivery.is_exactly_once != Some(false);
+        capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
@@ -311,10 +292,7 @@ impl PlannedSink for JdbcSink {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
-        if self.settings.is_exactly_once == Some(true) && run.checkpoints.is_none() {
-            let error = Diagnostic::new(Code::InvalidOption, format!("'{GUARANTEE}' = 'exactly-once' needs checkpoints"));
-            return Err(error.hint("set 'checkpoint.directory'"));
-        }
+        self.settings.delivery.check(run)?;
         let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
         *self.run.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
         Ok(())
@@ -428,7 +406,7 @@ impl TwoPhaseCommit for JdbcSink {
 impl CommitRecovery for JdbcSink {
     fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
         let settings = &self.settings;
-        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false)) else {
+        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| settings.delivery.is_exactly_once != Some(false)) else {
             return Ok(None);
         };
         let job = run.clone();
@@ -560,14 +538,14 @@ impl SinkWriter for Writer {
             }
         }
         match &self.outlet {
-            Outlet::Server(link, ..) if self.block.rows >= link.settings.flush_rows => self.flush(),
+            Outlet::Server(link, ..) if self.block.rows >= link.settings.delivery.flush_rows => self.flush(),
             _ => Ok(()),
         }
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
         match &self.outlet {
-            Outlet::Server(link, ..) if self.flushed.elapsed() >= link.settings.flush_interval => self.flush(),
+            Outlet::Server(link, ..) if self.flushed.elapsed() >= link.settings.delivery.flush_interval => self.flush(),
             _ => Ok(()),
         }
     }

@@ -31,7 +31,7 @@ const REST: SplitId = SplitId(1);
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     let (server, table) = super::address(spec)?;
-    super::OPTIONS.iter().filter(|option| option.key.starts_with("sink.")).for_each(|option| spec.options.pass_over(option.key));
+    super::jdbc::pass_over_sink_options(spec.options);
     Ok(Arc::new(JdbcSource { server, table, schema: spec.schema.clone() }))
 }
 

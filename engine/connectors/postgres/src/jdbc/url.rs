@@ -34,8 +34,9 @@ fn read(url: &str, server: &mut Server) -> Result<(), String> {
     if url.starts_with("jdbc:aws-wrapper:") {
         return Err(format!("must begin with jdbc:postgresql://, without the AWS wrapper; {NO_IAM_LOGIN}"));
     }
-    let rest =
-        url.strip_prefix("jdbc:postgresql://").ok_or("must begin with jdbc:postgresql://; other databases are not supported")?;
+    let rest = url
+        .strip_prefix("jdbc:postgresql://")
+        .ok_or("must begin with jdbc:postgresql:// or jdbc:mysql://; other databases are not supported")?;
     let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
     let (hosts, database) = rest.split_once('/').ok_or(FORM)?;
     server.fallbacks = hosts.split(',').map(address).collect::<Option<_>>().ok_or(FORM)?;

@@ -1,0 +1,3 @@
+//! The connector `jdbc` with a MySQL URL: Flink's DDL, without Java.
+
+pub mod url;
