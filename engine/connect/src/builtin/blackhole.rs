@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, Weak};
 use arrow::datatypes::SchemaRef;
 use tiderace_base::sync::lock;
 
-use super::row_digest::RowDigests;
+#[doc(hidden)]
+pub use super::row_digest::RowDigests;
 use crate::connect::{
     ChangelogMode, Changes, ConnectorSpec, CoreInit, OptionSpec, OptionType, PlannedSink, Ring, RowKind, SinkCapabilities,
     SinkRef, SinkWriter, TableSpec,

@@ -13,7 +13,7 @@ use arrow::error::ArrowError;
 use tiderace_storage::{Shard, ShardOptions, TableId};
 
 use super::load::{CoreImage, open_state};
-use super::{Backfill, Migration, Origin, Target};
+use super::{Backfill, Migration, Origin, Scratch, StoredCheckpoint, Target};
 use crate::batch::DeltaBatch;
 use crate::checkpoint::{Start, unusable};
 use crate::cores::backfill::encode_frame;
@@ -40,6 +40,33 @@ pub(super) struct BackfillWriter<'a> {
     files: HashMap<PathBuf, BufWriter<File>>,
     /// The tables that a snapshot needs from all cores, and which core's table each part was.
     gathered: Option<(CoreState, HashSet<(CoreId, TableId)>)>,
+    /// Gets the rows instead of the files, with the node that they are for.
+    reader: Option<Box<dyn FnMut(usize, &DeltaBatch) -> Result<()> + 'a>>,
+}
+
+impl StoredCheckpoint {
+    /// Passes the current rows of each of the nodes `sinks` to `emit`, with that node. `graph` is the plan that wrote the
+    /// checkpoint, and its state must list those rows.
+    #[doc(hidden)]
+    pub fn list_rows(
+        &self,
+        graph: &Graph,
+        scratch: &Scratch,
+        sinks: &[usize],
+        emit: impl FnMut(usize, &DeltaBatch) -> Result<()>,
+    ) -> Result<()> {
+        let target = Target::of_process(self.directory(), self.shape(), "", scratch.clone());
+        let owners = VnodeMap::new(self.checkpoint().owners.clone(), self.shape().cores);
+        let mut writer = BackfillWriter { reader: Some(Box::new(emit)), ..BackfillWriter::new(&target, owners) };
+        let origins = Vec::from_iter((0..graph.nodes.len()).map(Origin::Kept));
+        for core in 0..self.shape().cores {
+            let mut image = CoreImage::load(self, core, graph, scratch, 2)?;
+            for node in sinks {
+                writer.add_insertions(&Backfill::Insert { node: *node, input: 0 }, &mut image, graph, &origins)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// What happens to rows on their way from a snapshot to a file.
@@ -63,7 +90,7 @@ impl Step<'_> {
 
 impl<'a> BackfillWriter<'a> {
     pub fn new(target: &'a Target, owners: VnodeMap) -> Self {
-        Self { target, owners, folders: Vec::new(), files: HashMap::new(), gathered: None }
+        Self { target, owners, folders: Vec::new(), files: HashMap::new(), gathered: None, reader: None }
     }
 
     /// Writes to these `folders` from now on, one for each worker.
@@ -225,6 +252,9 @@ impl<'a> BackfillWriter<'a> {
     }
 
     fn write(&mut self, core: usize, batch: &DeltaBatch, to: (usize, usize)) -> Result<()> {
+        if let Some(reader) = &mut self.reader {
+            return reader(to.0, batch);
+        }
         let (path, file) = self.file(core, to)?;
         file.write_all(&encode_frame(batch)?).map_err(|error| unusable(&path, &error))
     }
