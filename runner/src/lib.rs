@@ -16,13 +16,14 @@ mod options;
 #[cfg(feature = "cluster")]
 pub mod order;
 mod restore;
+pub mod resync;
 mod run;
 mod runner;
 mod stop;
 
 pub use events::Events;
 pub use options::{checkpoint_location, checkpoint_options, job_options};
-pub use restore::{Restore, StatePolicy};
+pub use restore::{Restore, StatePolicy, check_needs_no_restore};
 pub use run::{Run, RunEnd};
 pub use runner::Runner;
 pub use stop::{Stop, StopSignal};

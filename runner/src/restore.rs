@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use tiderace_base::error::{Diagnostics, Result};
-use tiderace_planner::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, RestoreOptions};
+use tiderace_base::error::{Code, Diagnostic, Diagnostics, Result};
+use tiderace_planner::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, RestoreOptions, ResyncRequest};
 use tiderace_runtime::runtime::JobOptions;
 use tiderace_runtime::runtime::remote::WorkingDirectory;
 use tiderace_runtime::runtime::restore::{self, Migration, Prepared, Request, Scratch, Shape, StoredCheckpoint, Target};
@@ -29,6 +29,8 @@ pub struct Restore {
     pub migration: Migration,
     pub verdicts: Vec<OperatorVerdict>,
     pub working: WorkingDirectory,
+    /// The requests in the directory when the job was planned.
+    resync: Vec<ResyncRequest>,
     sql: String,
     /// The newest checkpoint in the job's own directory.
     own: Option<StoredCheckpoint>,
@@ -49,17 +51,23 @@ impl Restore {
         let mut options = RestoreOptions::default();
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
         (options.allow_dropped_state, options.is_savepoint) = (allow_dropped_state, savepoint.is_some());
+        options.resync = crate::resync::read(working.path())?;
         let planned = planner.plan_restore(sql, fresh, stored, &options)?;
         planned.check(&options)?;
         let verdicts = planned.verdicts.clone();
         let (plan, migration) = planned.into_parts();
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
-        Ok((Self { planner, migration, verdicts, working, sql: sql.to_owned(), own, savepoint }, plan))
+        Ok((Self { planner, migration, verdicts, working, resync: options.resync, sql: sql.to_owned(), own, savepoint }, plan))
     }
 
     /// The local directory of the job's checkpoints.
     pub fn directory(&self) -> &Path {
         self.working.path()
+    }
+
+    /// Whether `tiderace resync` has made a request since the job was planned.
+    pub fn has_new_requests(&self) -> bool {
+        crate::resync::read(self.directory()).is_ok_and(|now| now.iter().any(|request| !self.resync.contains(request)))
     }
 
     /// The checkpoint that the job starts from.
@@ -86,4 +94,13 @@ impl Restore {
         request.progress = progress;
         restore::prepare(request, target)
     }
+}
+
+/// Refuses a job that will run without [`Restore`] or a start order, if only these can do what it asks for.
+pub fn check_needs_no_restore(plan: &JobPlan) -> Result<()> {
+    if plan.resync_requests().is_empty() {
+        return Ok(());
+    }
+    Err(Diagnostic::new(Code::CheckpointUnsupported, "the setting 'resync' needs checkpoints")
+        .hint("set 'checkpoint.directory' or spec.storage; `tiderace serve` also needs a start order"))
 }

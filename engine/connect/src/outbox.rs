@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use tiderace_storage::sync_directory;
 
+use crate::connect::SinkCapabilities;
 use crate::error::{Code, Diagnostic, Result};
 
 const MAGIC: [u8; 8] = *b"TROUT\0\0\x01";
@@ -98,6 +99,7 @@ impl Outbox {
     pub fn read(&self, pieces: &[String], each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         pieces.iter().try_for_each(|name| match Piece::parse(name) {
             Some(piece) => self.read_piece(&piece, each),
+            None if name == SinkCapabilities::REPLACE_ROWS => Ok(()),
             None => Err(self.damaged(name, "invalid outbox file name")),
         })
     }

@@ -12,6 +12,7 @@ pub use crate::job::{JobPlan, JobTable};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::{PlanOptions, definition, definition_in, definition_with, plan, plan_for, plan_in, plan_with};
 pub use crate::settings::edition::Edition;
+pub use crate::settings::resync::ResyncRequest;
 pub use crate::settings::version::{PlanRule, PlanVersion};
 pub use crate::settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Settings, ViewSharing};
 #[doc(hidden)]

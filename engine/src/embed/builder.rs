@@ -287,6 +287,7 @@ impl PipelineBuilder {
             |plan: &JobPlan| if self.is_inline { inline::check(plan, &self.job_options(plan, None), tables) } else { Ok(()) };
         let Some(location) = location else {
             let plan = fresh?;
+            tiderace_runner::check_needs_no_restore(&plan)?;
             check(&plan)?;
             return Ok((plan, None));
         };

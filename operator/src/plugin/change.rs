@@ -1,4 +1,4 @@
-//! `suspend`, `resume`, `restart`: like `kubectl patch`, but they also watch the outcome.
+//! `suspend`, `resume`, `restart`, `resync`: like `kubectl patch`, but they also watch the outcome.
 
 use std::io::Write;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tiderace_crds::v1alpha1::{DesiredState, Phase, StreamingJob};
 use tiderace_crds::{FRESH_START_ANNOTATION, RESTART_ANNOTATION};
 
-use super::cli::{ChangeArgs, RestartArgs};
+use super::cli::{ChangeArgs, RestartArgs, ResyncArgs};
 use super::{Outcome, Session, explain_error};
 
 /// How often the job is polled.
@@ -56,6 +56,14 @@ pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut 
     let patch = json!({"metadata": {"annotations": {RESTART_ANNOTATION: nonce}}});
     let acted = move |job: &StreamingJob| job.status.as_ref().and_then(|s| s.restart_nonce.as_deref()) == Some(nonce.as_str());
     change(session, arguments, patch, "restarted", Some(Phase::Running), acted, out).await
+}
+
+/// Asks a job to resynchronize tables.
+pub(crate) async fn resync(session: &Session, arguments: &ResyncArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let keys = arguments.tables.iter().map(|table| format!("resync.{table}"));
+    let keys = keys.chain(arguments.tables.is_empty().then(|| "resync".to_owned()));
+    let config = Value::from_iter(keys.map(|key| (key, (session.now)().to_string())));
+    change(session, &arguments.change, json!({"spec": {"config": config}}), "resynchronizing", None, |_| true, out).await
 }
 
 /// Patches a job, and waits until it is ready or stalled. A job that was rolled back stays stalled, so for it reaching `phase`

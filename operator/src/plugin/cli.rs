@@ -120,6 +120,12 @@ pub(crate) enum Command {
     )]
     Restart(RestartArgs),
 
+    /// Read sources again, or write a job's result again, and reconcile its targets
+    #[command(
+        after_help = "Sets `resync.TABLE` in spec.config to the current time. Each target is reconciled in one commit, which also deletes the rows that the job's result lacks."
+    )]
+    Resync(ResyncArgs),
+
     /// Print the logs of a job's workers
     #[command(
         after_help = "Examples:\n  kubectl tiderace logs orders -f\n  kubectl tiderace logs orders --previous      the process before the last restart\n  kubectl tiderace logs orders --raw | jq ."
@@ -298,6 +304,17 @@ pub(crate) struct RestartArgs {
     /// For a job in StateLost: delete all its volumes and start with empty state. Input is read again, so output repeats
     #[arg(long)]
     pub fresh: bool,
+}
+
+/// Arguments of `resync`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ResyncArgs {
+    /// The job, and how long to wait.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+
+    /// Sources or sinks of the job [default: all sources that begin with a snapshot]
+    pub tables: Vec<String>,
 }
 
 /// Arguments of `history`.

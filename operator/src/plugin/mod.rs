@@ -144,6 +144,7 @@ async fn run(session: &Session, command: Command, out: &mut dyn Write) -> anyhow
         Command::Suspend(arguments) => change::suspend(session, &arguments, out).await,
         Command::Resume(arguments) => change::resume(session, &arguments, out).await,
         Command::Restart(arguments) => change::restart(session, &arguments, out).await,
+        Command::Resync(arguments) => change::resync(session, &arguments, out).await,
         Command::Logs(arguments) => logs::run(session, &arguments, out).await,
         Command::Report(arguments) => report::run(session, &arguments, out).await,
     }

@@ -1,6 +1,7 @@
 //! `tiderace run`: starts a planned job, shows its progress, stops it on a signal, reports how it ended.
 
 mod listening;
+pub(crate) mod restart;
 mod startup;
 mod watch;
 
@@ -18,6 +19,7 @@ use tiderace_engine::runtime::{CheckpointStats, JobOptions, JobProgress};
 use tiderace_runner::{Restore, RunEnd, Runner, StopSignal, checkpoint_location, checkpoint_options};
 
 use self::listening::Listening;
+use self::restart::Restarts;
 use self::watch::{Terminal, Watch};
 use crate::cli::args::{LogFormat, RunArgs};
 use crate::cli::exit::Exit;
@@ -54,7 +56,9 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Err(exit) => return exit,
     };
     if let Some(count) = arguments.workers {
-        return workers::run(console, &file, arguments, usize::from(count));
+        return Restarts::repeat(arguments, |arguments, restarts| {
+            workers::run(console, &file, arguments, count.into(), restarts)
+        });
     }
     if file.replicas > 1 {
         let count = file.replicas;
@@ -74,12 +78,20 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Err(error) => return console.refuse_alone(error),
     };
     let events = Events::collect(given.secrets.clone());
-    let starting = Starting { console, file: &file, given: &given, arguments: &arguments.restore };
-    let (plan, restore) = match plan_job(&starting, arguments, &demand) {
+    Restarts::repeat(arguments, |arguments, restarts| {
+        let starting = Starting { console, file: &file, given: &given, arguments: &arguments.restore };
+        start(&starting, arguments, &demand, &events, restarts)
+    })
+}
+
+/// Runs the job in this process until it ends, or must start again.
+fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: &Events, restarts: &Restarts) -> Exit {
+    let Starting { console, file, given, .. } = *starting;
+    let (plan, restore) = match plan_job(starting, arguments, demand) {
         Ok((plan, restore)) => (Arc::new(plan), restore),
-        Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
+        Err(errors) => return console.refuse(&Located::in_sql(&errors, file), &errors),
     };
-    plan_check::notes(&plan.notes, &file).iter().for_each(|note| console.info(note));
+    plan_check::notes(&plan.notes, file).iter().for_each(|note| console.info(note));
     let serving = match Listen::decide(&arguments.serving, &plan, restore.as_ref().map(Restore::directory)) {
         Ok(serving) => serving,
         Err(error) => return console.refuse_alone(error),
@@ -92,7 +104,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Ok(queries) => queries,
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
-    let options = job_options(&file, arguments, &plan, 1, demand.cores);
+    let options = job_options(file, arguments, &plan, 1, demand.cores);
     for text in &plan.texts {
         let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
         if exit != Exit::Success {
@@ -120,7 +132,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     };
     let has_queries = !queries.is_empty() || listening.is_some();
     // Before the restore, which counts only once the job has taken a checkpoint.
-    let signals = listen();
+    let signals = restarts.signals();
     let prepare = |restore: &Restore| {
         let target = restore.target(&plan, &options, None)?;
         let prepared = starting.prepare(restore, &plan, &target)?;
@@ -132,7 +144,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Err(error) => return console.refuse_alone(error),
     };
     let (totals, stop) = (Totals::of(&plan.graph), StopSignal::default());
-    let terminal = Terminal { console, name: &file.name, totals, events: &events, signals: signals.as_ref(), stop: &stop };
+    let terminal = Terminal { console, name: &file.name, totals, events, signals, restarts, stop: &stop };
     let mut watch = Watch::new(terminal, restore.as_ref(), listening.as_mut(), feed);
     let (end, run) = match Runner::new(JobOptions { checkpoints, ..options }, &stop).run_alone(plan.clone(), &mut watch) {
         Ok((end, Some(run))) => (end, run),
@@ -147,27 +159,31 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     };
     log_checkpoints(console, run.job.checkpoint_stats().filter(|_| matches!(ending, Ending::Finished | Ending::Stopped)));
     let progress = run.job.progress();
-    let (summary, left_out) = (summary(&file, demand.cores, &progress, ending), LeftOut::of(&progress));
+    let (summary, left_out) = (summary(file, demand.cores, &progress, ending), LeftOut::of(&progress));
     listening.iter().zip(&failure).for_each(|(listening, error)| listening.show_failure(error));
     drop(listening.take_if(|_| summary.ending != Ending::Finished));
     // What is left was for a start that has failed; the next one would remove it, too.
     drop(target.as_ref().map(discard));
     events.take().iter().for_each(|text| console.info(text));
+    if restarts.is_due() {
+        failure.iter().for_each(|error| console.info(&given.secrets.redact(&error.message)));
+        return Exit::Success;
+    }
     for (_, slot) in Slots::of(&plan.graph).taken() {
-        console.info(&slot_note(&slot, &given));
+        console.info(&slot_note(&slot, given));
     }
     let exit = match failure {
         None => aborted_by.map_or_else(|| show_results(console, &plan, &queries), Exit::Interrupted),
         Some(error) => {
             let errors = Diagnostics::from(given.secrets.redact_diagnostic(error));
-            console.refuse(&Located::in_sql(&errors, &file), &errors);
+            console.refuse(&Located::in_sql(&errors, file), &errors);
             Exit::Failed
         }
     };
     if aborted_by.is_some() {
         run.abandon();
     } else if let Some((listening, signals)) = listening.zip(signals) {
-        listening.linger(console, &run.job, &signals, &events);
+        listening.linger(console, &run.job, signals, events);
     }
     show_summary(console, &summary, left_out);
     exit
@@ -182,6 +198,7 @@ fn plan_job(job: &Starting<'_>, arguments: &RunArgs, demand: &Demand) -> Result<
     let Some(location) = location.filter(|_| !fresh.as_ref().is_ok_and(|plan| plan.graph.nodes.is_empty())) else {
         let plan = fresh?;
         arguments.restore.check_unused()?;
+        tiderace_runner::check_needs_no_restore(&plan)?;
         return Ok((plan, None));
     };
     let working = WorkingDirectory::open(&location, 1, &|text| console.info(text))?;

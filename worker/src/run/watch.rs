@@ -10,6 +10,7 @@ use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_runner::{Restore, Run, RunEnd, Stop, StopSignal};
 
 use super::listening::Listening;
+use super::restart::Restarts;
 use super::startup::Startup;
 use super::{STOP_REQUESTED, Screen, Totals};
 use crate::job::connectors::{self, Waits};
@@ -30,6 +31,7 @@ pub(super) struct Terminal<'a> {
     pub totals: Totals,
     pub events: &'a Events,
     pub signals: Option<&'a Receiver<u8>>,
+    pub restarts: &'a Restarts,
     pub stop: &'a StopSignal,
 }
 
@@ -87,7 +89,7 @@ impl tiderace_runner::Events for Watch<'_, '_> {
     }
 
     fn running(&mut self, Run { job, plan, .. }: &Run) -> Option<RunEnd> {
-        let Terminal { console, name, totals, events, stop, .. } = &self.terminal;
+        let Terminal { console, name, totals, events, stop, restarts, .. } = &self.terminal;
         let (now, connectors, (screen, last, sampled)) = (job.progress(), job.connectors(), self.shown.as_mut()?);
         let mut notes = Vec::from_iter(self.startup.update(job.is_open(), now.elapsed));
         if !stop.is_requested() {
@@ -113,16 +115,19 @@ impl tiderace_runner::Events for Watch<'_, '_> {
             None if self.socket.as_ref().is_some_and(Socket::is_asked_to_stop) => self.drain(STOP_REQUESTED),
             None if plan.has_reached_limits(&now) => stop.request(Stop::Drain),
             None if plan.graph.is_abandoned() => self.drain("stopping: the output pipe was closed"),
+            None => restarts.poll(self.restore).iter().for_each(|why| self.drain(why)),
             _ => {}
         }
         None
     }
 
     fn wait(&mut self, pause: &dyn Fn(Duration)) {
-        let Terminal { console, signals, stop, .. } = self.terminal;
+        let Terminal { console, signals, stop, restarts, .. } = self.terminal;
         let time = if stop.is_requested() || self.moved.1.elapsed() < IDLE_AFTER { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
         match signals.map_or(Err(RecvTimeoutError::Disconnected), |signals| signals.recv_timeout(time)) {
-            Ok(_) if !stop.is_requested() => self.drain("stopping: draining rows to the sinks (press Ctrl-C again to abort)"),
+            Ok(_) if restarts.withdraw() || !stop.is_requested() => {
+                self.drain("stopping: draining rows to the sinks (press Ctrl-C again to abort)")
+            }
             Ok(signal) => {
                 (self.shown, self.aborted_by) = (None, Some(signal));
                 console.info("aborting: some rows may not have reached the sinks");
@@ -145,6 +150,9 @@ impl tiderace_runner::Events for Watch<'_, '_> {
 
     fn ended(&mut self, _run: &Run, end: &mut RunEnd) {
         let has_drained = matches!(end, RunEnd::Finished | RunEnd::Stopped { interruption: None }) && self.aborted_by.is_none();
+        if self.socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
+            self.terminal.restarts.withdraw();
+        }
         self.socket.iter().filter(|_| has_drained).for_each(Socket::confirm_stop);
     }
 }

@@ -98,7 +98,7 @@ fn has_process(process: u32) -> bool {
 }
 
 /// The checkpoint directory that the user means. A running job's name wins over a folder's.
-fn checkpoints_of(job: &Path) -> Result<PathBuf, Diagnostic> {
+pub(crate) fn checkpoints_of(job: &Path) -> Result<PathBuf, Diagnostic> {
     let name = job.to_string_lossy();
     if is_remote(job) || name.contains('/') {
         return Ok(job.to_owned());

@@ -47,6 +47,7 @@ use crate::output::layout::printable;
 use crate::output::progress::{bytes, counted, grouped};
 use crate::output::report::Located;
 use crate::output::summary::{Ending, Summary};
+use crate::run::restart::Restarts;
 use crate::run::{self, Screen, Totals};
 use crate::serving::local::{FINISHED_NOTE, Listen};
 use crate::top::{self, Sample, Socket};
@@ -71,6 +72,8 @@ struct Launch<'a> {
     restore: Restore,
     /// The checkpoint directory, if the user has named none. It is removed unless the job starts.
     temporary: Option<TempDir>,
+    /// Whether the user has named the checkpoint directory.
+    is_named: bool,
     listen: Option<Listen>,
 }
 
@@ -85,8 +88,8 @@ enum Outcome {
 }
 
 /// Runs the job of `file` on `workers` processes.
-pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize) -> Exit {
-    let launched = Launch::check(console, file, arguments, workers).and_then(|mut launch| launch.run(arguments));
+pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize, restarts: &Restarts) -> Exit {
+    let launched = Launch::check(console, file, arguments, workers).and_then(|mut launch| launch.run(arguments, restarts));
     launched.unwrap_or_else(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))
 }
 
@@ -121,6 +124,7 @@ impl<'a> Launch<'a> {
             &planning::planner(file, &given, 1),
             &file.sql,
         );
+        named.is_none().then(|| tiderace_runner::check_needs_no_restore(&first)).transpose()?;
         let temporary = named.is_none().then(|| arguments.restore.check_unused().and_then(|()| directory::temporary()));
         let temporary = temporary.transpose()?;
         let location = named.as_deref().or(temporary.as_ref().map(TempDir::path)).unwrap_or(Path::new(""));
@@ -165,10 +169,23 @@ impl<'a> Launch<'a> {
         let queries =
             arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
         let listen = Listen::decide(&arguments.serving, &plan, temporary.is_none().then(|| restore.directory()))?;
-        Ok(Self { console, file, given, plan, queries, shape, copies, stored_workers, restore, temporary, listen })
+        Ok(Self {
+            console,
+            file,
+            given,
+            plan,
+            queries,
+            shape,
+            copies,
+            stored_workers,
+            restore,
+            is_named: temporary.is_none(),
+            temporary,
+            listen,
+        })
     }
 
-    fn run(&mut self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
+    fn run(&mut self, arguments: &RunArgs, restarts: &Restarts) -> Result<Exit, Diagnostics> {
         let console = self.console;
         plan_check::notes(&self.plan.notes, self.file).iter().for_each(|note| console.info(note));
         let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", printable(text.trim_end()))));
@@ -178,7 +195,7 @@ impl<'a> Launch<'a> {
         if self.plan.graph.nodes.is_empty() {
             return Ok(Exit::Success);
         }
-        let signals = run::listen();
+        let signals = restarts.signals();
         copies::remove_unwanted(self.restore.directory(), self.copies)?;
         let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape, self.stored_workers)?;
         // A worker's folder without the record would count as damage.
@@ -197,16 +214,16 @@ impl<'a> Launch<'a> {
         let is_temporary = self.temporary.take().map(TempDir::keep).is_some();
         self.announce(&supervisor, &directory);
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
-        let mut outcome = self.watch(&mut supervisor, &mut directory, signals.as_ref(), resumed);
+        let mut outcome = self.watch(&mut supervisor, &mut directory, restarts, resumed);
         let progress = supervisor.progress();
-        if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, &signals)
+        if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, signals)
             && self.listen.is_some()
             && !supervisor.is_stopping
         {
             let (exit, _) = self.conclude(outcome, &supervisor, &directory);
             outcome = self.linger(&mut supervisor, signals).map_or_else(Outcome::Failed, |()| Outcome::Served(exit));
         }
-        if let Some(other) = dismiss(&mut supervisor, &outcome, signals.as_ref())
+        if let Some(other) = dismiss(&mut supervisor, &outcome, signals)
             && matches!(outcome, Outcome::Ended(_) | Outcome::Served(_))
         {
             outcome = other;
@@ -217,6 +234,9 @@ impl<'a> Launch<'a> {
         // What is left was for a start that has failed; the next one would remove it, too.
         drop(restore::discard(&target));
         supervisor.last_notes.iter().for_each(|note| console.info(note));
+        if restarts.is_due() {
+            return Ok(Exit::Success);
+        }
         let (exit, ending) = self.conclude(outcome, &supervisor, &directory);
         let has_finished = ending == Ending::Finished || supervisor.counts().any(|counts| counts.is_complete);
         let path = directory.path.display().to_string();
@@ -299,13 +319,7 @@ impl<'a> Launch<'a> {
     }
 
     /// Shows the job's progress until it ends. `resumed` is the checkpoint that it started from.
-    fn watch(
-        &self,
-        workers: &mut Supervisor,
-        directory: &mut Directory,
-        signals: Option<&Receiver<u8>>,
-        resumed: u64,
-    ) -> Outcome {
+    fn watch(&self, workers: &mut Supervisor, directory: &mut Directory, restarts: &Restarts, resumed: u64) -> Outcome {
         let console = self.console;
         let totals = Totals::of(&self.plan.graph);
         let mut screen = Screen::new(console, &self.plan.graph, &totals.observe(&workers.progress(), &[]));
@@ -328,11 +342,14 @@ impl<'a> Launch<'a> {
                 is_announced = true;
             }
             if let Some(end) = workers.end() {
+                if socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
+                    restarts.withdraw();
+                }
                 socket.iter().filter(|_| end != End::Interrupted).for_each(Socket::confirm_stop);
                 return Outcome::Ended(end);
             }
-            match signals.and_then(|signals| signals.try_recv().ok()) {
-                Some(signal) if workers.is_stopping => return Outcome::Aborted(signal),
+            match restarts.signals().and_then(|signals| signals.try_recv().ok()) {
+                Some(signal) if !restarts.withdraw() && workers.is_stopping => return Outcome::Aborted(signal),
                 Some(_) => {
                     screen.say(console, "stopping: taking a final checkpoint (press Ctrl-C again to abort)");
                     workers.stop();
@@ -347,7 +364,13 @@ impl<'a> Launch<'a> {
                     screen.say(console, "stopping: the output pipe was closed");
                     workers.stop();
                 }
-                None => {}
+                None => {
+                    // A restart would not find a temporary directory again.
+                    if let Some(why) = restarts.poll(Some(&self.restore).filter(|_| self.is_named)) {
+                        screen.say(console, &why);
+                        workers.stop();
+                    }
+                }
             }
             if let Some(socket) = &socket {
                 socket.answer(|| sample(workers));

@@ -66,7 +66,7 @@ impl KnownTarget {
         // A job without state writes all its rows again.
         let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
         let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
-        let mut record = earlier.unwrap_or_else(new);
+        let mut record = earlier.filter(|_| !run.is_resync()).unwrap_or_else(new);
         if checkpoints.version == 0 {
             record.contents = Value::Null;
         }
@@ -150,8 +150,8 @@ impl KnownTarget {
             return Ok(());
         }
         Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
-            "fill it again with a new checkpoint directory; if it has those rows, or to go on without them, set \
-             '{ACCEPT_LOSS}' = '{id}'"
+            "fill it again with `tiderace resync` or a new checkpoint directory; if it has those rows, or to go on without \
+             them, set '{ACCEPT_LOSS}' = '{id}'"
         )))
     }
 

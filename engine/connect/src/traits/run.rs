@@ -55,6 +55,7 @@ pub struct JobRun {
     /// Whether the job runs in latency mode, in which connectors don't wait to fill batches by default.
     pub prefers_latency: bool,
     is_new_target: bool,
+    is_resync: bool,
     write_history: Option<Arc<WriteHistory>>,
     has_updates: bool,
     skips_bad_records: bool,
@@ -178,6 +179,19 @@ impl JobRun {
     #[must_use]
     pub fn is_new_target(&self) -> bool {
         self.is_new_target
+    }
+
+    /// Sets [`Self::is_resync`].
+    #[must_use]
+    pub fn with_resync(self, is_resync: bool) -> Self {
+        Self { is_resync, ..self }
+    }
+
+    /// Whether the sink's next commit [replaces](crate::connect::SinkCapabilities::REPLACE_ROWS) its target's rows. It then doesn't
+    /// matter what the target has lost.
+    #[must_use]
+    pub fn is_resync(&self) -> bool {
+        self.is_resync
     }
 
     /// `None` if nothing links the run to earlier ones: the job has neither checkpoints nor a UID.

@@ -118,12 +118,26 @@ pub struct SinkCapabilities<'a> {
     pub places_by_core: Option<&'a str>,
     /// The files in [`RunCheckpoints::folder`] that a new worker needs a copy of.
     pub shared_files: &'a [&'a str],
+    /// Whether it can be resynchronized: it has a key, [holds back](TwoPhaseCommit::holds_back) its output, and knows the piece
+    /// [`Self::REPLACE_ROWS`].
+    pub replaces_rows: bool,
     /// It commits with checkpoints.
     pub two_phase_commit: Option<&'a dyn TwoPhaseCommit>,
     /// It knows the output of earlier runs.
     pub commit_recovery: Option<&'a dyn CommitRecovery>,
     /// Whether programs can commit with [`Sink::commit`], which names no checkpoint.
     pub(crate) commits_without_version: bool,
+}
+
+impl SinkCapabilities<'_> {
+    /// A piece that the job adds to those of worker 0. Their commit then also deletes every key that they don't leave a row for.
+    pub const REPLACE_ROWS: &'static str = "replace-rows";
+
+    /// Whether the pieces have [`Self::REPLACE_ROWS`].
+    #[must_use]
+    pub fn is_replacement(pieces: &[String]) -> bool {
+        pieces.iter().any(|piece| piece == Self::REPLACE_ROWS)
+    }
 }
 
 /// A sink that publishes rows with checkpoints, exactly once.

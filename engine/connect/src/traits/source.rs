@@ -74,6 +74,8 @@ pub struct SourceCapabilities<'a> {
     pub supports_workers: bool,
     /// Whether [`CheckpointListener::is_consistent`] can be false. Such a source must be read by worker 0.
     pub has_transactions: bool,
+    /// Whether it can be resynchronized: without a position it delivers all current rows, and isn't consistent until it has.
+    pub begins_with_snapshot: bool,
     /// Whether the last column of [`PlannedSource::schema`] is the metadata [`UNCHANGED`](crate::connect::UNCHANGED).
     pub marks_unchanged: bool,
     /// Whether a [snapshot](LookupSource::snapshot) keeps its rows while the table changes.

@@ -48,6 +48,7 @@ impl PlannedSource for MongoSource {
         capabilities.is_append_only = capabilities.is_bounded;
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
+        capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
     }

@@ -74,6 +74,7 @@ impl PlannedSource for MysqlSource {
         capabilities.is_append_only = capabilities.is_bounded && !self.settings.is_upsert;
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
+        capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);
         capabilities.linked = Some(self);

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::descriptor::Class;
 use super::outline::{Entry, Ids, Outline};
 use super::pairing::{Partner, pair};
+use super::resync::{self, Resync};
 use super::{OperatorVerdict, Verdict, limits, targets};
+use crate::error::Result;
 use crate::job::JobPlan;
 use crate::lower::withholds_failures;
 use crate::runtime::restore::{Backfill, Origin};
+use crate::settings::resync::ResyncRequest;
 use crate::stream::op::StreamOp;
 
 pub(super) const SECOND_JOB: &str = "resume with the old SQL, and run the new SQL as a second job with its own checkpoint directory \
@@ -82,6 +85,8 @@ pub(super) struct Outcome {
     pub may_have_skipped: bool,
     /// Likewise.
     pub former_targets: Vec<String>,
+    /// See [`Resync::replaced_tables`].
+    pub replaced: Vec<String>,
 }
 
 /// What is known about the checkpoint.
@@ -96,12 +101,26 @@ pub(super) struct Stored {
     pub former_targets: Vec<String>,
     /// By node of the old plan.
     pub incomplete: BTreeMap<usize, i64>,
+    /// The requests that it has begun to follow.
+    pub resynced: BTreeSet<ResyncRequest>,
+    /// See [`RestoreOptions::resync`](super::RestoreOptions::resync).
+    pub requested: Vec<ResyncRequest>,
+}
+
+impl Stored {
+    /// What the requests that are new to the checkpoint start again.
+    fn resync(&self, new: &Outline<'_>) -> Result<Resync> {
+        let is_new = |request: &&ResyncRequest| !self.resynced.contains(request);
+        let requested = self.requested.iter().filter(is_new).filter(|request| resync::named(new, request).is_ok());
+        Resync::select(new, new.job.resync_requests().iter().filter(is_new).chain(requested), true)
+    }
 }
 
 pub(super) struct Comparison<'a> {
     pub old: &'a Outline<'a>,
     pub new: &'a Outline<'a>,
     pub stored: &'a Stored,
+    pub resync: Resync,
     pub decisions: BTreeMap<usize, Decision>,
     pub origins: Vec<Origin>,
     pub backfills: Vec<Backfill>,
@@ -109,7 +128,7 @@ pub(super) struct Comparison<'a> {
     limit_conflicts: BTreeMap<usize, String>,
 }
 
-pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outcome {
+pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Result<Outcome> {
     let (new, partners) = pair(job, old);
     let origins = vec![Origin::Empty; job.stream.nodes.len()];
     let may_have_skipped = stored.may_have_skipped || limits::skips_rows(old.job);
@@ -117,6 +136,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
         old,
         new: &new,
         stored,
+        resync: stored.resync(&new)?,
         decisions: BTreeMap::new(),
         origins,
         backfills: Vec::new(),
@@ -125,6 +145,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
     };
     for entry in new.entries().filter(|entry| entry.descriptor.class != Class::Sink) {
         let decision = match entry.descriptor.class {
+            Class::Source if it.resync.contains(entry.node) => it.resynchronized(entry),
             Class::Source => it.source(entry),
             _ => it.operator(entry, partners.get(&entry.node).copied()),
         };
@@ -134,7 +155,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Outc
     for (table, writer) in succession.writers {
         it.sinks(table, writer);
     }
-    it.finish(&partners, may_have_skipped, succession.former)
+    Ok(it.finish(&partners, may_have_skipped, succession.former))
 }
 
 impl Comparison<'_> {
@@ -245,7 +266,10 @@ impl Comparison<'_> {
     /// The old nodes whose state the new plan can compute again.
     fn derivable(&self) -> BTreeSet<usize> {
         let kept: BTreeSet<usize> = self.taken().collect();
-        let mut derivable = BTreeSet::new();
+        let read_again = self.new.entries().filter(|new| new.descriptor.class == Class::Source && self.resync.contains(new.node));
+        let read_again = BTreeSet::from_iter(read_again.map(|new| &new.id));
+        let sources = self.old.entries().filter(|old| old.descriptor.class == Class::Source && read_again.contains(&old.id));
+        let mut derivable = BTreeSet::from_iter(sources.map(|old| old.node));
         for entry in self.old.entries().filter(|entry| !entry.descriptor.inputs.is_empty() && !entry.descriptor.depends_on_time) {
             let is_known =
                 |origin: &usize| if kept.contains(origin) { self.old.has_snapshot(*origin) } else { derivable.contains(origin) };
@@ -308,6 +332,7 @@ impl Comparison<'_> {
         self.backfills.sort_by_key(|backfill| matches!(backfill, Backfill::Insert { .. }));
         Outcome {
             verdicts,
+            replaced: self.resync.replaced_tables(self.new),
             origins: self.origins,
             backfills: self.backfills,
             ids,
@@ -349,6 +374,7 @@ impl Outcome {
             incomplete: stored.map(|stored| stored.incomplete.clone()).unwrap_or_default(),
             padded: BTreeMap::new(),
             removes_sinks: false,
+            replaced: Vec::new(),
             may_have_skipped: stored.is_some_and(|stored| stored.may_have_skipped),
             former_targets: stored.map(|stored| stored.former_targets.clone()).unwrap_or_default(),
         }

@@ -19,6 +19,7 @@ mod pairing;
 mod record;
 mod redact;
 mod restore;
+mod resync;
 mod sinks;
 mod sources;
 mod targets;
@@ -30,6 +31,7 @@ use crate::error::{Code, Diagnostic, Span};
 use crate::job::JobPlan;
 use crate::job::planner::Planner;
 use crate::runtime::restore::Migration;
+use crate::settings::resync::ResyncRequest;
 
 /// How many operators an error names.
 const NAMED_MAX: usize = 5;
@@ -66,6 +68,8 @@ pub struct RestoreOptions {
     pub allow_dropped_state: Option<Vec<String>>,
     /// Whether the checkpoint is a savepoint.
     pub is_savepoint: bool,
+    /// Requests beside those of the job's settings. Those for tables that the job doesn't have are ignored.
+    pub resync: Vec<ResyncRequest>,
 }
 
 /// What happens to the state of a source, an operator or a sink.

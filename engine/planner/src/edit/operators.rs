@@ -53,8 +53,14 @@ fn is_identity(map: &ColumnMap) -> bool {
 
 impl Comparison<'_> {
     pub(super) fn operator(&mut self, entry: &Entry, partner: Option<Partner>) -> Decision {
+        let is_resynced = self.resync.contains(entry.node);
         if let StreamOp::DeltaJoin(op) = &self.new.node(entry.node).op {
-            return self.delta_join(entry, op, partner);
+            return self.delta_join(entry, op, partner.filter(|_| !is_resynced));
+        }
+        if is_resynced {
+            let decision = self.start_empty(entry, "it is resynchronized");
+            // The lines of its sources and sinks say enough.
+            return Decision { is_inherited: matches!(decision.verdict, Verdict::Rebuild | Verdict::New), ..decision };
         }
         let old = self.old;
         let from = match partner {

@@ -11,6 +11,7 @@ use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
 use crate::settings::edition::Edition;
+use crate::settings::resync::ResyncRequest;
 use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
@@ -38,6 +39,9 @@ pub(super) struct JobRecord {
     /// The digests of the targets that the job has updated and no longer writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_targets: Vec<String>,
+    /// The requests that the job had at its start, all of which it has begun to follow.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub resynced: BTreeSet<ResyncRequest>,
     edition: u32,
     plan_version: u32,
     pub cores: usize,
@@ -97,6 +101,7 @@ impl JobRecord {
             modules: job.modules.clone(),
             may_have_skipped: false,
             former_targets: Vec::new(),
+            resynced: BTreeSet::new(),
             edition: match job.edition() {
                 Edition::First => 1,
                 Edition::Second => 2,

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::compare::{Outcome, SECOND_JOB, Stored, compare};
+use super::descriptor::Class;
 use super::operators::distinct_parts;
 use super::outline::Outline;
 use super::record::JobRecord;
+use super::resync::Resync;
 use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict, choices};
 use crate::error::{Code, Diagnostic, Diagnostics};
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
 use crate::runtime::restore::{Migration, Origin, StoredCheckpoint};
+use crate::settings::resync::ResyncRequest;
 use crate::stream::plan::StreamNode;
 
 /// The plan that wrote a checkpoint.
@@ -37,14 +40,20 @@ impl Planner {
             if !table_rows.is_empty() {
                 plan = self.plan_with(sql, Inherited { table_rows, ..Inherited::default() })?;
             }
-            let outcome = Outcome::uniform(&Outline::with_ids(&plan, &BTreeMap::new()), None);
-            return self.restore_plan(sql, plan, outcome, None);
+            let outline = Outline::with_ids(&plan, &BTreeMap::new());
+            // A new job writes all its rows anyway. Where it can, it also deletes those that the targets had before.
+            let possible = plan.resync_requests().iter().filter_map(|request| Resync::select(&outline, [request], false).ok());
+            let replaced = possible.flat_map(|resync| resync.replaced_tables(&outline)).collect();
+            let outcome = Outcome { replaced, ..Outcome::uniform(&outline, None) };
+            drop(outline);
+            return self.restore_plan(sql, plan, outcome, None, &options.resync);
         };
         let parts = checkpoint.checkpoint().parts.iter().enumerate().filter(|(worker, _)| !checkpoint.is_published(*worker));
         let output = parts.flat_map(|(_, part)| part.output(checkpoint.version())).filter(|(.., pieces)| !pieces.is_empty());
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
             unpublished: output.map(|(_, node, _)| node.to_owned()).collect(),
+            requested: options.resync.clone(),
             ..Stored::default()
         };
         let mut restore = match checkpoint.record().map(JobRecord::decode).transpose()? {
@@ -52,6 +61,7 @@ impl Planner {
                 facts.incomplete = record.incomplete();
                 facts.may_have_skipped = record.may_have_skipped;
                 facts.former_targets.clone_from(&record.former_targets);
+                facts.resynced.clone_from(&record.resynced);
                 match record.plan(self) {
                     Ok(job) => self.edit(sql, fresh, OldJob { job, ids: record.ids() }, &facts)?,
                     Err(errors) => self.without_old_plan(sql, fresh, &record, &facts, &errors)?,
@@ -69,7 +79,17 @@ impl Planner {
     /// The verdicts that `sql` would get on a checkpoint of `old`.
     pub fn diff(&self, sql: &str, old: &PreviousJob) -> Result<RestorePlan, Diagnostics> {
         let job = old.planner.plan(&old.sql)?;
-        self.edit(sql, self.plan(sql), OldJob { job, ids: BTreeMap::new() }, &Stored::default())
+        let facts = Stored { resynced: job.resync_requests().clone(), ..Stored::default() };
+        self.edit(sql, self.plan(sql), OldJob { job, ids: BTreeMap::new() }, &facts)
+    }
+
+    /// The sources that `requests` would read again in the job that wrote `stored`, and the sinks whose rows they would replace.
+    pub fn plan_resync(&self, stored: &StoredCheckpoint, requests: &[ResyncRequest]) -> Result<[Vec<String>; 2], Diagnostics> {
+        let (job, _) = self.plan_stored(stored, None)?;
+        let outline = Outline::with_ids(&job, &BTreeMap::new());
+        let resync = Resync::select(&outline, requests, true)?;
+        let sources = outline.entries().filter(|entry| entry.descriptor.class == Class::Source && resync.contains(entry.node));
+        Ok([sources.filter_map(|entry| entry.descriptor.table.clone()).collect(), resync.replaced_tables(&outline)])
     }
 
     /// The plan that wrote a checkpoint, and the id of each node that has one. `previous` is needed if it has no record.
@@ -123,13 +143,13 @@ impl Planner {
                 (_, fresh) => self.edit(sql, fresh, previous_job(checkpoint, previous)?, facts),
             };
         };
-        if cores != self.cores.max(1) {
+        if cores != self.cores.max(1) || !job.resync_requests().is_empty() || !facts.requested.is_empty() {
             return self.edit(sql, fresh, OldJob { job, ids: BTreeMap::new() }, facts);
         }
         // The hash doesn't cover hints and error policies, so the runtime checks this plan against the stored catalog.
         let outcome = Outcome::uniform(&Outline::with_ids(&job, &BTreeMap::new()), Some(facts));
         let old = self.clone().edition(job.edition()).version(job.version()).plan(sql)?;
-        self.restore_plan(sql, job, outcome, Some(old))
+        self.restore_plan(sql, job, outcome, Some(old), &[])
     }
 
     /// If the stored SQL can't be planned again, only a plan with the stored descriptors resumes.
@@ -171,7 +191,7 @@ impl Planner {
         }
         let (plan, outcome) = best?;
         drop(outline);
-        self.restore_plan(sql, plan, outcome, Some(old.job))
+        self.restore_plan(sql, plan, outcome, Some(old.job), &facts.requested)
     }
 
     /// Compares a plan of this planner with the old one. It is planned again first if it should inherit choices from that.
@@ -189,7 +209,7 @@ impl Planner {
         if let Some(inherited) = choices::of_operators(&plan, old, shape.unwrap_or_default()) {
             plan = self.plan_with(sql, inherited)?;
         }
-        let mut outcome = compare(old, &plan, facts);
+        let mut outcome = compare(old, &plan, facts)?;
         if outcome.verdicts.iter().all(|one| one.verdict == Verdict::Keep) && plan.stream == old.job.stream {
             // First phases and the like keep their places too.
             let same_place = |(at, origin): (usize, &Origin)| !matches!(origin, Origin::Kept(from) if *from != at);
@@ -206,16 +226,17 @@ impl Planner {
         mut plan: JobPlan,
         outcome: Outcome,
         old: Option<JobPlan>,
+        requested: &[ResyncRequest],
     ) -> Result<RestorePlan, Diagnostics> {
-        let Outcome { verdicts, origins, backfills, ids, incomplete, padded, removes_sinks, may_have_skipped, former_targets } =
-            outcome;
-        plan.incomplete = incomplete;
-        plan.allow_nulls(&padded);
-        let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &ids));
-        (record.may_have_skipped, record.former_targets) = (may_have_skipped, former_targets);
-        let mut migration = Migration::new(record.encode()?, origins);
-        (migration.backfills, migration.old) = (backfills, old.map(|old| old.graph));
-        Ok(RestorePlan { plan, verdicts, migration, removes_sinks })
+        plan.incomplete = outcome.incomplete;
+        plan.allow_nulls(&outcome.padded);
+        let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &outcome.ids));
+        (record.may_have_skipped, record.former_targets) = (outcome.may_have_skipped, outcome.former_targets);
+        record.resynced = plan.resync_requests().iter().chain(requested).cloned().collect();
+        let mut migration = Migration::new(record.encode()?, outcome.origins);
+        (migration.backfills, migration.replaced) = (outcome.backfills, outcome.replaced);
+        migration.old = old.map(|old| old.graph);
+        Ok(RestorePlan { plan, verdicts: outcome.verdicts, migration, removes_sinks: outcome.removes_sinks })
     }
 }
 

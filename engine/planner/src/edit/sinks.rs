@@ -59,6 +59,13 @@ impl Comparison<'_> {
             }
         }
 
+        if sinks.iter().any(|sink| self.resync.contains(sink.node)) {
+            return sinks.into_iter().for_each(|sink| {
+                let decision = self.resynchronized(sink);
+                self.decide(sink, decision);
+            });
+        }
+
         let tests: [fn(&Entry, &Entry) -> bool; 4] = [
             |new, old| new.text == old.text,
             |new, old| new.uid.is_some() && new.uid == old.uid,
@@ -193,7 +200,8 @@ impl Comparison<'_> {
                 Decision { replays: true, ..Decision::of(before.node, Verdict::Rebuild, reason) }
             }
             Err(_) if has_same_keys && is_upserted(sink) => {
-                Decision::of(before.node, Verdict::Forward, "its columns have changed, which reaches a key with its next update")
+                let reason = "its columns have changed, which reaches a key with its next update, or with `tiderace resync`";
+                Decision::of(before.node, Verdict::Forward, reason)
             }
             Err(why) if history == History::Ahead => {
                 Decision::of(before.node, Verdict::Partial, format!("the rows that were written stay in the table, as {why}"))

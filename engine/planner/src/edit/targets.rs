@@ -69,6 +69,18 @@ fn targets<'o>(outline: &'o Outline<'_>) -> BTreeMap<&'o str, Target> {
     tables.into_iter().map(|table| (table, Target::of(outline, table))).collect()
 }
 
+/// Whether another table of the plan writes to the target of `table`.
+pub(super) fn is_shared(outline: &Outline<'_>, table: &str) -> bool {
+    let sink = |entry: &Entry| match &outline.job.graph.nodes[entry.node].role {
+        Role::Sink(spec) => spec.sink.planned().target(),
+        _ => None,
+    };
+    let Some(own) = outline.sinks_of(table).next().and_then(sink) else { return false };
+    let others = outline.entries().filter(|entry| sink(entry).as_ref() == Some(&own));
+    let mut others = others.filter_map(|entry| entry.descriptor.table.as_deref()).filter(|other| *other != table);
+    others.any(|other| outline.job.addresses.get(other) == outline.job.addresses.get(table))
+}
+
 /// Who has written a new plan's target before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writer<'o> {

@@ -29,6 +29,7 @@ use crate::runtime::Tuning;
 use crate::runtime::graph::Graph;
 use crate::settings::Settings;
 use crate::settings::edition::Edition;
+use crate::settings::resync::ResyncRequest;
 use crate::settings::version::PlanRule;
 use crate::stream::io::prefilter::Prefilter;
 use crate::stream::join::order::JoinOrder;
@@ -79,6 +80,8 @@ pub struct JobPlan {
     pub(crate) addresses: BTreeMap<String, BTreeMap<String, String>>,
     /// The connectors that it was planned with.
     pub(crate) connectors: Connectors,
+    /// See [`Self::resync_requests`].
+    resync_requests: BTreeSet<ResyncRequest>,
     /// Its `UID` hints.
     pub(crate) uids: Vec<(Span, String)>,
     /// The nodes whose results an edit has left incomplete, and the time of the checkpoint that it started from.
@@ -162,6 +165,12 @@ impl JobPlan {
     #[must_use]
     pub fn withheld_rules(&self) -> &[PlanRule] {
         &self.withheld
+    }
+
+    /// What its settings ask to resynchronize. Only [`Planner::plan_restore`](planner::Planner::plan_restore) follows them.
+    #[must_use]
+    pub fn resync_requests(&self) -> &BTreeSet<ResyncRequest> {
+        &self.resync_requests
     }
 
     /// The connector of a table or sink.

@@ -17,6 +17,10 @@ impl Assignments {
         self.0.push(set.clone());
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Set> {
+        self.0.iter()
+    }
+
     /// Forgets one setting, or all. Returns the statements that remain.
     pub(crate) fn reset(&mut self, one: Option<&Set>) -> Result<Vec<Set>> {
         // The empty value may be invalid; only an unknown key matters.

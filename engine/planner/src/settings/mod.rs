@@ -8,6 +8,7 @@ pub(crate) mod flink;
 pub(crate) mod functions;
 pub(crate) mod joins;
 pub(crate) mod logical_rules;
+pub(crate) mod resync;
 pub(crate) mod roles;
 pub(crate) mod s3;
 pub(crate) mod text;
@@ -63,6 +64,10 @@ pub const SETTINGS: &[OptionSpec] = &[
         .doc("Whether a join retracts the results of an expired row. false: keep them, as Flink does."),
     OptionSpec::new(version::SETTING, OptionType::Integer)
         .doc("Version of the planner's rules, 1 to 3. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest."),
+    OptionSpec::new(resync::SETTING, OptionType::Text)
+        .doc("Any text. When it changes, the job reads again all sources that begin with a snapshot, and reconciles their targets."),
+    OptionSpec::new("resync.*", OptionType::Text)
+        .doc("The same for one table, as in `resync.orders`: a source is read again, and a sink gets the job's whole result again."),
     OptionSpec::new("source.project", OptionType::Bool).default("true")
         .doc("Whether sources skip unread columns, and the texts of rows that a filter drops. Set to false to measure the saving."),
     OptionSpec::new(functions::SETTING, OptionType::Choice(&["postgresql", "flink"])).default("postgresql")
@@ -254,6 +259,9 @@ impl Settings {
         let value = value.as_str();
         // Only checked here: tables get the values through their options.
         if crate::connect::s3::add_setting(&mut BTreeMap::new(), key, value).map_err(|error| error.at(span))? {
+            return Ok(());
+        }
+        if resync::ResyncRequest::of_setting(key, value).is_some() {
             return Ok(());
         }
         let code = if span.is_some() { Code::UnsupportedSetting } else { Code::UnknownConfig };

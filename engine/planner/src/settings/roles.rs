@@ -24,6 +24,8 @@ const SETTINGS: &[(&str, Role)] = &[
     ("engine.memory", Runtime),
     (super::compilation::SETTING, Runtime),
     ("join.cross.max-rows", Runtime),
+    (super::resync::SETTING, Runtime),
+    ("resync.*", Runtime),
     ("state.*", Runtime),
     ("checkpoint.*", Runtime),
     ("s3.*", Runtime),

@@ -19,7 +19,7 @@ use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::remote::Remote;
 use super::revisions::{Revisions, table_of};
-use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkRef, SourceRef};
+use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkCapabilities, SinkRef, SourceRef};
 use crate::cores::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
 use crate::defects::Defect;
 use crate::error::Result;
@@ -205,7 +205,8 @@ impl Coordinator {
             let mut run = self
                 .with_mirror(run)
                 .with_checkpoints(self.of_table(name))
-                .with_write_history(self.undo.stamps.history(), *is_updated);
+                .with_write_history(self.undo.stamps.history(), *is_updated)
+                .with_resync(self.is_resync(name));
             if is_new_target(&self.directory, name, sink) {
                 run = run.with_new_target();
             }
@@ -226,17 +227,37 @@ impl Coordinator {
 
     /// Publishes what earlier runs and revisions have committed but not published.
     pub(crate) fn publish_leftovers(&self) -> Result<()> {
-        let tables = &self.publisher.tables;
+        let (tables, worker) = (&self.publisher.tables, self.directory.placement.worker);
         if let Some(found) = self.directory.found.as_ref().filter(|_| !self.directory.is_published) {
-            if let Some(sending) = &found.parts[self.directory.placement.worker].sending {
+            // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
+            let mut part = found.parts[worker].clone();
+            let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
+            lists.for_each(|pieces| pieces.retain(|(node, _)| !self.begins_resync(node)));
+            if let Some(sending) = &part.sending {
                 tables.commit(&tables.batch(sending.version, found.time_us, &sending.pieces), |_| {})?;
                 self.on_mirror(|mirror| mirror.persist())?;
             }
-            let batch = self.batch_of(found)?;
+            let batch = self.batch_of(found, &part)?;
             tables.commit(&batch, |_| {})?;
-            self.published(&batch)?;
+            // Until the next checkpoint the request may be withdrawn.
+            self.published(&batch, part == found.parts[worker])?;
         }
+        let replaced = tables.0.iter().filter(|(name, _)| worker == 0 && self.begins_resync(name));
+        replaced.for_each(|(name, _)| self.publisher.replace_rows(name));
         self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&tables.0))
+    }
+
+    /// Whether this start resynchronizes the table of a sink node.
+    fn begins_resync(&self, node: &str) -> bool {
+        self.directory.start().is_some_and(|start| start.replaced_tables.iter().any(|table| table == table_of(node)))
+    }
+
+    /// See [`JobRun::is_resync`].
+    fn is_resync(&self, node: &str) -> bool {
+        let unpublished = self.directory.found.iter().filter(|_| !self.directory.is_published);
+        let mut output = unpublished.flat_map(|found| found.parts[0].output(0));
+        self.begins_resync(node)
+            || output.any(|(_, of, pieces)| table_of(of) == table_of(node) && SinkCapabilities::is_replacement(pieces))
     }
 
     /// Deletes output that no checkpoint names, and resets keys that writers of another plan or shape have changed. Call it after
@@ -390,13 +411,13 @@ impl Coordinator {
     /// it is empty.
     pub(crate) fn publish(&self, state: &State) -> Result<()> {
         let Some(checkpoint) = &state.checkpoint else { return Ok(()) };
-        self.publisher.push(self.batch_of(checkpoint)?);
+        self.publisher.push(self.batch_of(checkpoint, &checkpoint.parts[self.directory.placement.worker])?);
         if state.is_ending() { self.publisher.wait_until_empty() } else { self.publisher.wait_for_room(self.directory.path()) }
     }
 
     /// The body of the thread that publishes; returns after [`Self::close`] or an abort.
     pub(crate) fn run_publisher(&self) -> Result<()> {
-        self.publisher.run(&self.undo.stamps.history(), |batch| self.published(batch))
+        self.publisher.run(&self.undo.stamps.history(), |batch| self.published(batch, true))
     }
 
     /// No more checkpoints follow.
@@ -406,9 +427,8 @@ impl Coordinator {
     }
 
     /// This worker's output of the stored checkpoint, without what sinks hold back.
-    fn batch_of(&self, stored: &Checkpoint) -> Result<Batch> {
-        let pieces = &stored.parts[self.directory.placement.worker].pieces;
-        let mut batch = self.publisher.tables.batch(stored.version, stored.time_us, pieces);
+    fn batch_of(&self, stored: &Checkpoint, part: &Part) -> Result<Batch> {
+        let mut batch = self.publisher.tables.batch(stored.version, stored.time_us, &part.pieces);
         let listeners = self.followers.iter().map(|(_, source)| source.capabilities().checkpoint_listener);
         let is_consistent =
             listeners.zip(&self.collected().positions).all(|(one, at)| one.is_none_or(|one| one.is_consistent(at)));
@@ -418,8 +438,8 @@ impl Coordinator {
         Ok(batch)
     }
 
-    fn published(&self, batch: &Batch) -> Result<()> {
-        if batch.is_whole() {
+    fn published(&self, batch: &Batch, has_all_pieces: bool) -> Result<()> {
+        if has_all_pieces && batch.is_whole() {
             self.directory.mark_published(batch.version)?;
         }
         self.on_mirror(|mirror| mirror.persist())?;

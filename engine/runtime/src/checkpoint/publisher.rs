@@ -15,7 +15,7 @@ use std::time::Duration;
 use tiderace_protocol::Part;
 
 use super::revisions::table_of;
-use crate::connect::{SinkRef, WriteHistory};
+use crate::connect::{PARTIAL_COMMITS, SinkCapabilities, SinkRef, WriteHistory};
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::Graph;
 use crate::job::control::{Control, at_node};
@@ -143,9 +143,18 @@ impl Publisher {
             let Some(sink) = sink.capabilities().two_phase_commit else { continue };
             if sink.holds_back(slot.as_deref().unwrap_or_default()).map_err(|failure| at_node(failure, "sink", name))? {
                 self.queue().held.extend(slot.take().filter(|pieces| !pieces.is_empty()).map(|pieces| (name.clone(), pieces)));
+            } else if slot.as_deref().is_some_and(SinkCapabilities::is_replacement) {
+                let message = format!("cannot resynchronize sink `{name}`: it would commit before the snapshot is complete");
+                return Err(Diagnostic::new(Code::Unsupported, message)
+                    .hint(format!("remove '{PARTIAL_COMMITS}' from it, and from the sinks that it commits with")));
             }
         }
         Ok(())
+    }
+
+    /// Makes the next commit of a sink delete the rows that it doesn't write.
+    pub fn replace_rows(&self, node: &str) {
+        self.queue().held.push((node.to_owned(), vec![SinkCapabilities::REPLACE_ROWS.to_owned()]));
     }
 
     /// Queues the batch of the newest checkpoint.

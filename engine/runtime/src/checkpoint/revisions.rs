@@ -24,7 +24,7 @@ use super::removal::{purge, retire};
 use super::{CheckpointOptions, REVISIONS_KEPT};
 use crate::cluster::Placement;
 use crate::connect::outbox::Outbox;
-use crate::connect::{RunCheckpoints, SinkRef};
+use crate::connect::{RunCheckpoints, SinkCapabilities, SinkRef};
 use crate::error::Result;
 use crate::job::control::at_node;
 
@@ -259,7 +259,9 @@ fn unpublished(folder: &Path, worker: usize) -> Option<BTreeMap<(u64, String), (
     let mut tables = BTreeMap::new();
     for (version, node, pieces) in parts.get(worker)?.output(version) {
         let earlier = RunCheckpoints { job: job.clone(), version, folder: table_folder(folder, node), positions: Vec::new() };
-        tables.entry((version, table_of(node).to_owned())).or_insert((earlier, Vec::new())).1.extend_from_slice(pieces);
+        // Its snapshot may be incomplete.
+        let pieces = pieces.iter().filter(|piece| *piece != SinkCapabilities::REPLACE_ROWS).cloned();
+        tables.entry((version, table_of(node).to_owned())).or_insert((earlier, Vec::new())).1.extend(pieces);
     }
     Some(tables)
 }

@@ -48,6 +48,9 @@ pub(crate) struct Start {
     /// For each node of the run; empty if nodes are paired by the catalog.
     pub nodes: Vec<StartNode>,
     pub skips_downtime: bool,
+    /// See [`Migration::replaced`](crate::restore::Migration::replaced).
+    #[serde(default)]
+    pub replaced_tables: Vec<String>,
     /// The state is not from this directory, so the first checkpoint is due at once.
     pub is_imported: bool,
     /// The state is a savepoint's, and the job has a new ID.

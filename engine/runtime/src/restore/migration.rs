@@ -13,6 +13,8 @@ pub struct Migration {
     pub nodes: Vec<Origin>,
     /// Rows that nodes get before any live row.
     pub backfills: Vec<Backfill>,
+    /// The sink tables that get all their rows again, and whose next commit deletes all others.
+    pub replaced: Vec<String>,
     /// The stored job's plan. Needed whenever state is rewritten.
     pub old: Option<Graph>,
     /// The time since the checkpoint doesn't count towards times to live.
@@ -72,7 +74,7 @@ impl Migration {
     /// A migration without backfills.
     #[must_use]
     pub fn new(record: String, nodes: Vec<Origin>) -> Self {
-        Self { record, nodes, backfills: Vec::new(), old: None, skips_downtime: false }
+        Self { record, nodes, backfills: Vec::new(), replaced: Vec::new(), old: None, skips_downtime: false }
     }
 
     /// Whether it converts records. That may still be refused because of what they are.

@@ -141,6 +141,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         shape: (target.shape.workers, target.shape.cores, target.shape.max_parallelism),
         record: migration.record.clone(),
         skips_downtime: migration.skips_downtime,
+        replaced_tables: migration.replaced.clone(),
         has_movable_vnodes: stored.is_none_or(StoredCheckpoint::has_movable_vnodes),
         is_imported,
         is_rewound: is_imported && target.new_job,

@@ -176,6 +176,7 @@ fn without_checkpoints(job: &Context<'_>, order: &StartOrder) -> Result<Located,
     }
     let planner = job.planner();
     let plan = planner.plan(&job.file.sql).map_err(|errors| job.problems(errors))?;
+    tiderace_runner::check_needs_no_restore(&plan).map_err(one)?;
     let mut from = StartedFrom::new(&order.id, StartSource::Empty, "started with empty state, as the job has no checkpoints");
     from.dropped.extend(order.expects_state.then(|| ALL_OPERATORS.to_owned()));
     // There is nothing to wait for.

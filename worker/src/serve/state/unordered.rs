@@ -25,6 +25,7 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
     let for_workers = |given: &Given| planning::plan_for_workers(file, given, workers, all_cores / workers);
     let mut given = job.given.clone();
     let mut plan = planning::plan_or_resume(file, &mut given, all_cores, stored, for_workers).map_err(errors)?;
+    tiderace_runner::check_needs_no_restore(&plan).map_err(one)?;
     let (mut planner, mut checkpoints) = (planning::planner(file, &given, all_cores), None);
     if let Some(base) = base {
         let options = checkpoint_options(&plan, base.clone(), false);

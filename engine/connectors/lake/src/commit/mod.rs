@@ -69,14 +69,14 @@ impl Committer {
     }
 
     /// Commits descriptors together with the marker. Each is given by its checkpoint and its location, oldest first. Those that
-    /// the table's marker has reached are skipped.
-    pub fn commit(&self, marker: &Marker, descriptors: &[(u64, String)]) -> Result<()> {
-        if descriptors.is_empty() {
+    /// the table's marker has reached are skipped. If it `replaces` the table's rows, all files that it has now are removed.
+    pub fn commit(&self, marker: &Marker, descriptors: &[(u64, String)], replaces: bool) -> Result<()> {
+        if descriptors.is_empty() && !replaces {
             return Ok(());
         }
         self.report(Some("waiting for a compaction"));
         let turn = self.target.take_turn();
-        let result = self.publish(marker, descriptors).and_then(|()| self.maintain());
+        let result = self.publish(marker, descriptors, replaces).and_then(|()| self.maintain());
         drop(turn);
         self.report(None);
         result.map(|()| self.compactor.iter().for_each(Compactor::wake))
@@ -95,7 +95,7 @@ impl Committer {
         self.report(None);
     }
 
-    fn publish(&self, marker: &Marker, descriptors: &[(u64, String)]) -> Result<()> {
+    fn publish(&self, marker: &Marker, descriptors: &[(u64, String)], replaces: bool) -> Result<()> {
         self.target.check_no_fatal_error()?;
         let (mut pending, mut reached) = (None, None);
         for attempt in 0..ATTEMPTS_MAX {
@@ -111,11 +111,13 @@ impl Committer {
             }
             let due: Vec<_> =
                 descriptors.iter().filter(|(version, _)| Some(*version) > reached).map(|(_, at)| at.clone()).collect();
-            if due.is_empty() || reached >= Some(marker.version) {
+            // Once the table has some of the descriptors, its rows were replaced.
+            let replaces = replaces && due.len() == descriptors.len();
+            if due.is_empty() && !replaces || reached >= Some(marker.version) {
                 return Ok(());
             }
             let is_missing = |error: &Diagnostic| matches!(error.code, Code::PreparedFilesGone | Code::PathNotFound);
-            match self.attempt(&*snapshot, marker, &due, &mut pending) {
+            match self.attempt(&*snapshot, marker, (&due, replaces), &mut pending) {
                 Ok(Outcome::Committed) => return Ok(()),
                 Ok(Outcome::Unconfirmed) => self.target.back_off(attempt)?,
                 Err(error) if is_missing(&error) && self.target.load()?.marker(&marker.key)? != reached => pending = None,
@@ -131,7 +133,7 @@ impl Committer {
         &'a self,
         snapshot: &dyn Snapshot,
         marker: &Marker,
-        descriptors: &[String],
+        (descriptors, replaces): (&[String], bool),
         pending: &mut Option<Pending<'a>>,
     ) -> Result<Outcome> {
         self.check_no_column_dropped(snapshot)?;
@@ -139,7 +141,7 @@ impl Committer {
             Some(pending) => pending,
             None => pending.insert(Pending::fetch(&self.target, self.index_folder.path(), descriptors)?),
         };
-        let commit = Commit { marker: Some(marker.clone()), ..pending.plan(snapshot)? };
+        let commit = Commit { marker: Some(marker.clone()), ..pending.plan(snapshot, replaces)? };
         let outcome = snapshot.commit(&commit)?;
         if outcome == Outcome::Committed {
             pending.discard_unused(snapshot, &commit);

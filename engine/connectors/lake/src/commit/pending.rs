@@ -43,12 +43,15 @@ impl<'a> Pending<'a> {
     }
 
     /// The commit, without its marker.
-    pub fn plan(&mut self, snapshot: &dyn Snapshot) -> Result<Commit> {
+    pub fn plan(&mut self, snapshot: &dyn Snapshot, replaces: bool) -> Result<Commit> {
         let key = self.check_columns(snapshot)?;
-        snapshot.check_writable(!key.is_empty())?;
+        snapshot.check_writable(replaces || !key.is_empty())?;
         let (mut commit, mut to_rewrite) = (Commit::default(), Vec::new());
+        if replaces {
+            commit.removed.extend(snapshot.files()?.iter().cloned());
+        }
         if !key.is_empty() {
-            let files = snapshot.files()?;
+            let files = if replaces { Default::default() } else { snapshot.files()? };
             self.search(&Index::new(self.target, self.index_folder, snapshot, &key)?, &files)?;
             to_rewrite = self.delete_replaced(snapshot, &files, &mut commit)?;
         }

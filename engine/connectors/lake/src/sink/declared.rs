@@ -77,7 +77,7 @@ impl Declared {
     pub fn replaced(&self) -> Diagnostic {
         let message = format!("{} was dropped or replaced since this job began to write it", self.table.name());
         Diagnostic::new(Code::TableChanged, message).hint(
-            "restore the table, and check that all workers see the same storage; or fill a new table by running the job with a new checkpoint directory",
+            "restore the table, and check that all workers see the same storage; or fill it again, with `tiderace resync` or a new checkpoint directory",
         )
     }
 

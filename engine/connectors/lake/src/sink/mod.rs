@@ -88,6 +88,7 @@ impl PlannedSink for LakeSink {
         capabilities.commits_globally = true;
         capabilities.checkpoint_interval = Some(CHECKPOINT_INTERVAL);
         capabilities.may_hold_back = self.may_hold_back();
+        capabilities.replaces_rows = self.may_hold_back();
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tiderace_base::error::{Diagnostic, Result};
-use tiderace_connect::connect::{JobRun, RunCheckpoints};
+use tiderace_connect::connect::{JobRun, RunCheckpoints, SinkCapabilities};
 
 use super::declared::Declared;
 use super::names::{Origin, Owner, descriptor_folder, marker_key};
@@ -105,7 +105,7 @@ impl Publisher {
         let folder = descriptor_folder(snapshot);
         let descriptor = |piece: &String| Some((Origin::of(piece)?.version, format!("{folder}/{piece}")));
         let descriptors = Vec::from_iter(pieces.iter().filter_map(descriptor));
-        self.committer.commit(marker, &descriptors)?;
+        self.committer.commit(marker, &descriptors, SinkCapabilities::is_replacement(pieces))?;
         self.report_cleanup(self.delete(&Vec::from_iter(descriptors.into_iter().map(|(_, location)| location))));
         Ok(())
     }
@@ -161,5 +161,6 @@ fn check_versions(pieces: &[String], run: u64, due: RangeInclusive<u64>) -> Resu
 
 fn owns_all(marker_key: &str, snapshot: &dyn Snapshot, pieces: &[String]) -> bool {
     let owner = Owner::new(marker_key, snapshot);
-    pieces.iter().all(|piece| !piece.contains('/') && Origin::of(piece).is_some_and(|origin| origin.owner == owner))
+    let mut files = pieces.iter().filter(|piece| *piece != SinkCapabilities::REPLACE_ROWS);
+    files.all(|piece| !piece.contains('/') && Origin::of(piece).is_some_and(|origin| origin.owner == owner))
 }

@@ -76,8 +76,8 @@ impl TableRecord {
             format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
         if declared.options.accepted_loss != Some(confirmed) {
             return Err(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
-                "restore the table's newest version, or fill a new table with a new checkpoint directory; to go on without those \
-                 rows, set '{ACCEPT_LOSS}' = '{confirmed}'"
+                "restore the table's newest version, use `tiderace resync`, or fill a new table with a new checkpoint directory; \
+                 to go on without those rows, set '{ACCEPT_LOSS}' = '{confirmed}'"
             )));
         }
         tracing::warn!(sink = declared.name, code = %Code::CommitMismatch, "{message}");

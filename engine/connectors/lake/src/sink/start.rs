@@ -12,8 +12,9 @@ use crate::table::{At, SnapshotRef};
 /// Returns a snapshot that fits the sink, and the table's record if the job has checkpoints. Only for worker 0.
 pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) -> Result<(SnapshotRef, Option<TableRecord>)> {
     let resumed = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
-    let mut record = resumed.map(|checkpoints| TableRecord::load(declared, checkpoints)).transpose()?.flatten();
-    let renamed = resumed.filter(|_| record.is_none());
+    let known = resumed.filter(|_| !run.is_resync());
+    let mut record = known.map(|checkpoints| TableRecord::load(declared, checkpoints)).transpose()?.flatten();
+    let renamed = known.filter(|_| record.is_none());
     let earlier = renamed.map(|checkpoints| TableRecord::before_rename(declared, checkpoints)).transpose()?.flatten();
     let found = declared.table.load(At::Latest)?;
     if record
@@ -33,7 +34,7 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
     let snapshot = declared.evolve(snapshot)?;
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
-        if earlier.is_none() && declared.has_key() && !snapshot.files()?.is_empty() {
+        if earlier.is_none() && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
             let table = declared.table.name();
             tracing::warn!(sink = declared.name, "{table} already has rows; keys that this job does not write stay in it");
         }

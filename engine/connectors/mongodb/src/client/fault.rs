@@ -6,7 +6,8 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::server::Server;
 
-pub const START_OVER: &str = "to take a new snapshot, start the job without its checkpoints and write to new targets";
+pub const START_OVER: &str =
+    "take a new snapshot with `tiderace resync`, or start the job without its checkpoints and write to new targets";
 
 /// The server's codes for network errors, elections, shutdowns, timeouts, and killed operations and cursors.
 const TRANSIENT: &[i32] =

@@ -167,7 +167,7 @@ impl Capture {
             let sql = self.connect(at)?;
             opened.push(self.lanes[at].open(sql, &self.group, &self.stop)?);
         }
-        if self.lanes.iter().any(|lane| lane.offset.is_none()) {
+        if self.lanes.iter().any(|lane| lane.offset.as_ref().is_none_or(|offset| offset.lacks_members(lane.outs.len()))) {
             if start == Start::Latest {
                 // No transaction may fall between the starts of two slots.
                 let latest = opened.iter().map(|opened| opened.offset.log.lsn).max().unwrap_or(0);
@@ -296,6 +296,14 @@ impl Lane {
         setup::check_slot(&mut sql, &self.slot, offset.log.lsn)?;
         zombie::evict(&mut stream, &self.slot, &self.run)?;
         resume::fit_tables(&mut sql, &feed, &mut offset.tables)?;
+        if offset.lacks_members(feed.members.len()) {
+            offset.reopen_snapshot();
+            self.find_tables(&mut sql, &mut offset.tables)?;
+            publication::prepare(&mut sql, feed.settings(), &offset.tables, &self.comment(group), true)?;
+            definition::check(&mut sql, &feed, &mut offset)?;
+            // The snapshot must see all that was written before the tables were published.
+            setup::await_writers(&mut sql, &group.waiting, stop)?;
+        }
         resume::bind(&mut offset, feed.settings())?;
         if !self.is_temporary {
             feed.retained.measure(&mut sql, feed.settings())?;
@@ -315,6 +323,11 @@ impl Lane {
         Ok(())
     }
 
+    /// Slots have no comment, so the publication's says whose the slot is.
+    fn comment(&self, group: &Group) -> String {
+        format!("{CREATED_HERE}; job {} writes {}", self.run.name, group.sinks.join(", "))
+    }
+
     /// The first start of a job.
     fn begin(
         &mut self,
@@ -327,8 +340,7 @@ impl Lane {
         let feed = self.feed.clone();
         let (settings, mut offset) = (feed.settings(), Offset { log, tables: Vec::new() });
         self.find_tables(sql, &mut offset.tables)?;
-        // Slots have no comment, so the publication's says whose the slot is.
-        let comment = format!("{CREATED_HERE}; job {} writes {}", self.run.name, group.sinks.join(", "));
+        let comment = self.comment(group);
         if !self.is_temporary {
             self.claim_slot(sql, &comment)?;
         }

@@ -44,8 +44,10 @@ impl Feed {
     pub fn combine(&self, offsets: Vec<Option<Offset>>) -> Result<Option<Offset>> {
         let logs: Vec<Option<LogOffset>> = offsets.iter().map(|offset| offset.as_ref().map(|offset| offset.log)).collect();
         let tables = offsets.into_iter().flatten().flat_map(|offset| offset.tables).collect();
-        if logs.iter().all(|log| *log == logs[0]) {
-            return Ok(logs[0].map(|log| Offset { log, tables }));
+        // A table without an offset joins the slot with a snapshot of its own.
+        let first = logs.iter().copied().flatten().next();
+        if logs.iter().all(|log| *log == first || log.is_none() && self.settings().start == Start::Initial) {
+            return Ok(first.map(|log| Offset { log, tables }));
         }
         if self.settings().start == Start::Snapshot {
             // Older releases read such tables independently.
@@ -53,7 +55,7 @@ impl Feed {
         }
         if let Some(added) = logs.iter().position(Option::is_none) {
             let Settings { name, slot, span, .. } = &*self.members[added];
-            let message = format!("table `{name}` cannot join slot '{slot}', which the job has already begun to read");
+            let message = format!("table `{name}` cannot join slot '{slot}' without a snapshot, as the job has begun to read it");
             return Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .at(*span)
                 .hint("give the new table its own 'slot.name'"));

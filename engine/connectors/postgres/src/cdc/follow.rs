@@ -35,6 +35,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
         }
         let mut log = Log::new(&lane.feed, sql, offset, replay, &capture.stop)?;
         log.check_catalog()?;
+        log.report_unread_tables()?;
         logs.push(log);
     }
     let [mut delivered, mut checked, mut slots_checked] = [Instant::now(); 3];
@@ -79,6 +80,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
         if now - slots_checked >= SLOT_CHECK_INTERVAL {
             for (log, lane) in logs.iter_mut().zip(&capture.lanes) {
                 setup::check_slot(&mut log.sql, &lane.slot, log.offset.log.lsn)?;
+                log.report_unread_tables()?;
             }
             slots_checked = now;
         }

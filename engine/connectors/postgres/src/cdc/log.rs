@@ -1,6 +1,6 @@
 //! Turns one slot's changes into rows. In the hand-over, a change is emitted unless the transaction that read its key had seen it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -33,8 +33,11 @@ pub struct Log {
     has_new_tables: bool,
     /// By member.
     batches: Vec<Batch>,
-    /// By a table's OID, for each source that reads it: its index, and where the source's cells are in its tuples.
-    layouts: BTreeMap<u32, Vec<(usize, Vec<usize>)>>,
+    /// By a table's OID, for each source that reads it: its index, and where the source's cells are in its tuples. Changes
+    /// from before a table's snapshot may lack them.
+    layouts: BTreeMap<u32, Vec<(usize, Option<Vec<usize>>)>>,
+    /// The tables that were reported for matching a pattern without being read.
+    unread: BTreeSet<String>,
     /// Whether a new layout arrived since the last check.
     has_new_layouts: bool,
     /// A partitioned table that was described just now: the partition of the next change follows.
@@ -114,6 +117,7 @@ impl Log {
             has_new_tables: false,
             batches: feed.members.iter().map(Batch::new).collect::<Result<_, _>>()?,
             layouts: BTreeMap::new(),
+            unread: BTreeSet::new(),
             has_new_layouts: false,
             described: None,
             sparse: BTreeMap::new(),
@@ -190,12 +194,17 @@ impl Log {
         let mut layouts = Vec::new();
         for (index, table) in self.offset.tables.iter_mut().enumerate().filter(|(_, table)| table.oid == oid) {
             let settings = &self.feed.members[table.member];
-            layouts.push((index, rewrite::find_cells(settings, table, columns)?));
             // The catalog doesn't show a key that was changed and changed back.
             let is_key = identity.len() == table.key.len() && table.key.iter().all(|key| identity.contains(&key.name.as_str()));
-            if settings.upsert_key.is_some() && !identity.is_empty() && !is_key {
-                return Err(changed(table, definition::OTHER_KEY));
+            let cells = rewrite::find_cells(settings, table, columns).and_then(|cells| {
+                let has_other_key = settings.upsert_key.is_some() && !identity.is_empty() && !is_key;
+                if has_other_key { Err(changed(table, definition::OTHER_KEY)) } else { Ok(cells) }
+            });
+            if cells.is_err() && self.open.is_some_and(|(transaction, _)| table.has_seen(transaction.xid) == Some(true)) {
+                layouts.push((index, None));
+                continue;
             }
+            layouts.push((index, Some(cells?)));
             // A later change of type must keep the digits that were gained.
             for column in table.columns.iter_mut().chain(&mut table.key) {
                 column.kind = columns.iter().find(|(name, _)| *name == column.name).map_or(column.kind, |(_, kind)| *kind);
@@ -228,6 +237,8 @@ impl Log {
         if table.has_seen(transaction.xid) == Some(true) {
             return Ok(());
         }
+        let indexes =
+            indexes.as_ref().ok_or_else(|| changed(table, "has changes without the columns or the key that the job reads"))?;
         let settings = &self.feed.members[table.member];
         let is_upsert = settings.upsert_key.is_some();
         let is_padded = |old: &Tuple<'a>| {
@@ -329,6 +340,30 @@ impl Log {
         self.has_new_tables |= definition::check(&mut self.sql, &self.feed, &mut self.offset)?;
         self.has_new_layouts = false;
         self.find_rewritten();
+        Ok(())
+    }
+
+    /// Warns once of each table that has come to match a source's pattern.
+    pub fn report_unread_tables(&mut self) -> PgResult<()> {
+        for (member, settings) in self.feed.members.iter().enumerate() {
+            if [&settings.schema_name, &settings.table_name]
+                .iter()
+                .all(|name| name.chars().all(|c| c.is_alphanumeric() || c == '_'))
+            {
+                continue;
+            }
+            let is_read =
+                |oid: &str| self.offset.tables.iter().any(|table| table.member == member && table.oid.to_string() == oid);
+            for [oid, schema, name, _] in setup::matching(&mut self.sql, settings)? {
+                if !is_read(&oid) && self.unread.insert(oid) {
+                    let source = &settings.name;
+                    tracing::warn!(
+                        code = %Code::CapturedTableChanged,
+                        "table {schema}.{name} now matches source `{source}`, but is not read; start it with `tiderace resync JOB {source}`"
+                    );
+                }
+            }
+        }
         Ok(())
     }
 

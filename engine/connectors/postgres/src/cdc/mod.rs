@@ -105,6 +105,7 @@ impl PlannedSource for CdcSource {
         capabilities.is_append_only = self.is_bounded() && self.settings.upsert_key.is_none();
         capabilities.supports_workers = true;
         capabilities.has_transactions = true;
+        capabilities.begins_with_snapshot = self.settings.start == Start::Initial;
         capabilities.marks_unchanged = self.settings.origins.contains(&Origin::Unchanged);
         capabilities.resumable = Some(self);
         capabilities.checkpoint_listener = Some(self);

@@ -112,9 +112,10 @@ pub struct KeyRange {
 }
 
 /// Which committed transactions a reading transaction sees.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Visibility {
-    xmax: u32,
+    /// `None`: none that the log has yet to show.
+    xmax: Option<u32>,
     running: Vec<u32>,
 }
 
@@ -125,13 +126,13 @@ impl FromStr for Visibility {
     fn from_str(text: &str) -> Result<Self, ()> {
         let numbers = text.split([':', ',']).skip(1).filter(|part| !part.is_empty());
         let mut numbers = numbers.map(|part| part.parse::<u64>().map(|xid| xid as u32).map_err(drop));
-        Ok(Self { xmax: numbers.next().ok_or(())??, running: numbers.collect::<Result<_, ()>>()? })
+        Ok(Self { xmax: Some(numbers.next().ok_or(())??), running: numbers.collect::<Result<_, ()>>()? })
     }
 }
 
 impl Visibility {
     pub fn sees(&self, xid: u32) -> bool {
-        (xid.wrapping_sub(self.xmax) as i32) < 0 && !self.running.contains(&xid)
+        self.xmax.is_some_and(|xmax| (xid.wrapping_sub(xmax) as i32) < 0) && !self.running.contains(&xid)
     }
 }
 
@@ -169,6 +170,19 @@ impl Offset {
                 format!("cannot read the stored PostgreSQL offset (format {version})"),
             )),
         }
+    }
+
+    /// Returns to the snapshot, for tables that are about to be added. The others then go on where they were.
+    pub fn reopen_snapshot(&mut self) {
+        for table in self.tables.iter_mut().filter(|_| self.log.phase == Phase::Log) {
+            table.ranges = vec![KeyRange { through: None, seen: Visibility::default() }];
+        }
+        self.log.phase = Phase::Snapshot;
+    }
+
+    /// Whether some of a slot's `members` have no tables yet.
+    pub fn lacks_members(&self, members: usize) -> bool {
+        BTreeSet::from_iter(self.tables.iter().map(|table| table.member)).len() < members
     }
 
     /// The entries of one source's position.

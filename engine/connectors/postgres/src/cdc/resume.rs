@@ -53,9 +53,13 @@ pub fn bind(offset: &mut Offset, settings: &Settings) -> PgResult<()> {
     let counted = XxHash3_64::oneshot(&Vec::from_iter(oids.into_iter().flat_map(u32::to_le_bytes)));
     if offset.log.begun.is_some() && offset.log.counted.is_some_and(|before| before != counted) {
         let message =
-            format!("cannot remove a table from slot '{}': the checkpoint is within a large transaction", settings.slot);
-        let hint = "add the table again, and remove it once the job has caught up";
+            format!("cannot add or remove a table of slot '{}': the checkpoint is within a large transaction", settings.slot);
+        let hint = "take the change back until the job has caught up, or read all tables again with `tiderace resync`";
         return Err(Diagnostic::new(Code::CheckpointMismatch, message).hint(hint).into());
+    }
+    if offset.log.counted.is_some_and(|before| before != counted) {
+        // The last commit with changes may be another one for these tables.
+        offset.log.last_commit = None;
     }
     (offset.log.slot, offset.log.counted) = (Some(slot_hash(settings)), Some(counted));
     Ok(())

@@ -31,7 +31,8 @@ pub fn not_set_up(message: String, hint: impl Into<String>) -> Fault {
     Diagnostic::new(Code::CaptureNotSetUp, message).hint(hint).into()
 }
 
-pub const NEW_SNAPSHOT: &str = "take a new snapshot: start the job with a new checkpoint directory and empty targets";
+pub const NEW_SNAPSHOT: &str =
+    "take a new snapshot with `tiderace resync`, or start the job with a new checkpoint directory and empty targets";
 
 pub fn gone(message: String) -> Fault {
     Diagnostic::new(Code::ChangesGone, message).hint(NEW_SNAPSHOT).into()
@@ -44,17 +45,22 @@ fn named(connection: &mut Connection, column: &str, name: &str, exact: &str) -> 
     Ok(if exists { is_equal } else { format!("{column} ~ {}", literal(&format!("^(?:{name})$"))) })
 }
 
-/// The tables that the options name.
-pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -> PgResult<Vec<Table>> {
+/// The OID, schema, name and kind of the tables that the options name.
+pub fn matching(connection: &mut Connection, settings: &Settings) -> PgResult<Vec<[String; 4]>> {
     let schemas = named(connection, "nspname", &settings.schema_name, "pg_namespace WHERE true")?;
     let candidates = format!("pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p') AND {schemas}");
     let names = named(connection, "relname", &settings.table_name, &candidates)?;
-    let found = connection.rows(&format!(
+    connection.rows(&format!(
         "WITH named AS (SELECT c.oid, nspname, relname, relkind FROM {candidates} AND {names}) \
          SELECT * FROM named t WHERE NOT EXISTS \
            (SELECT FROM pg_partition_ancestors(t.oid) a JOIN named ON named.oid = a.relid WHERE a.relid <> t.oid) \
          ORDER BY 2, 3 LIMIT {TABLES_MAX} + 1"
-    ))?;
+    ))
+}
+
+/// The tables that the options name.
+pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -> PgResult<Vec<Table>> {
+    let found = matching(connection, settings)?;
     if !(1..=TABLES_MAX).contains(&found.len()) {
         let count = if found.is_empty() { "no table".to_owned() } else { format!("more than {TABLES_MAX} tables") };
         let message = format!("{} has {count} named {}.{}", settings.server, settings.schema_name, settings.table_name);

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_connect::connect::RunCheckpoints;
 use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::{RunCheckpoints, SinkCapabilities};
 
+use super::block::Target;
 use super::fence::EVICT_AFTER;
 use super::ordered::Stages;
 use super::refusals::Refusals;
@@ -110,6 +111,17 @@ pub fn evict(
     Ok(())
 }
 
+/// Lets a sink that is about to replace its rows go on in a database that has lost its commits.
+pub fn forgive_losses(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> PgResult<()> {
+    let (job, sink, sent) = (literal(&checkpoints.job), literal(sink), Outbox::open(&checkpoints.folder)?.sent()?);
+    // Reads first, so as not to wait for the lock of a run that has yet to be evicted.
+    connection.execute(&format!(
+        "INSERT INTO {table} AS ledger SELECT {job}, {sink}, {sent}, 0 \
+           WHERE NOT EXISTS (SELECT FROM {table} WHERE (job, sink) = ({job}, {sink}) AND checkpoint >= {sent}) \
+         ON CONFLICT (job, sink) DO UPDATE SET checkpoint = greatest(ledger.checkpoint, {sent})"
+    ))
+}
+
 fn mismatch(message: String) -> Fault {
     Diagnostic::new(Code::CommitMismatch, message).into()
 }
@@ -162,7 +174,10 @@ impl Ledger {
             )));
         }
         if checkpoint < sent {
-            return Err(mismatch(format!("{has}, but {sent} was committed: the database was restored to an earlier state")));
+            let message = format!("{has}, but {sent} was committed: the database was restored to an earlier state");
+            return Err(Diagnostic::new(Code::CommitMismatch, message)
+                .hint("fill its tables again with `tiderace resync`")
+                .into());
         }
         Ok((checkpoint, parsed(&owner)?))
     }
@@ -183,6 +198,7 @@ impl Ledger {
 /// One sink's rows of a checkpoint.
 pub struct Load<'a> {
     pub ledger: &'a Ledger,
+    pub target: &'a Target,
     pub refusals: &'a Refusals,
     pub pieces: &'a [String],
     /// The statement that [stamps](super::stamps) the target, if the rows are updates.
@@ -204,7 +220,8 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
     for LoadSet { server, loads, is_ordered } in sets {
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
-        for Load { ledger, refusals, pieces, stamp } in loads {
+        let is_ordered = *is_ordered || loads.iter().any(|load| SinkCapabilities::is_replacement(load.pieces));
+        for Load { ledger, target, refusals, pieces, stamp } in loads {
             let (Ledger { table, id, .. }, at) = (ledger, refused.len());
             refused.push(0);
             // A start repeats the last two commits, so the database may have the one after this.
@@ -215,8 +232,11 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
             if let Some(stamp) = stamp.as_ref().filter(|_| checkpoint < version) {
                 connection.execute(stamp)?;
             }
-            if checkpoint < version && *is_ordered {
+            if checkpoint < version && is_ordered {
                 ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
+                if SinkCapabilities::is_replacement(pieces) {
+                    stages.delete_other_rows(connection, at, refusals, target)?;
+                }
             } else if checkpoint < version {
                 ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
             }

@@ -101,6 +101,44 @@ impl<'a> Stages<'a> {
         Ok(())
     }
 
+    /// Stages a delete for each row of `target` that the sink has no upsert for. Call it after its last block.
+    pub fn delete_other_rows(
+        &mut self,
+        connection: &mut Connection,
+        sink: usize,
+        refusals: &'a Refusals,
+        target: &Target,
+    ) -> PgResult<()> {
+        if self.stages.iter().all(|stage| stage.sink != sink) {
+            self.stages.push(Stage::create(connection, self.stages.len(), sink, refusals, target)?);
+        }
+        let own = Vec::from_iter(self.stages.iter().filter(|stage| stage.sink == sink));
+        let (table, key, mut is_stale) = (&target.table, target.key.join(", "), "true".to_owned());
+        let of = |alias: &str, columns: &[String]| list(columns.iter().map(|name| format!("{alias}.{name}")));
+        let has_same_key = format!("({}) = ({})", of("s", &target.key), of("t", &target.key));
+        for stage in &own {
+            stage.keep_last(connection)?;
+            connection.execute(&format!("ANALYZE {}", stage.name))?;
+            is_stale += &format!(" AND NOT EXISTS (SELECT FROM {} s WHERE NOT tiderace_deletes AND {has_same_key})", stage.name);
+        }
+        let Stage { name, end, target: Target { columns, .. }, .. } = own[0];
+        let count: u64 = connection.value(&format!(
+            "WITH stale AS (INSERT INTO {name} (tiderace_number, tiderace_deletes, {key}) \
+               SELECT {} + row_number() OVER () - 1, true, {key} FROM {table} t WHERE {is_stale} RETURNING 1) \
+             SELECT count(*) FROM stale",
+            end.get()
+        ))?;
+        end.update(|end| end + count);
+        if own.len() > 1 {
+            return Ok(());
+        }
+        // Rows that are right already fire no triggers, and leave no dead versions. Not every type has an equality.
+        let [staged, stored] = ["s", "t"].map(|alias| format!("ROW({})::text COLLATE \"C\"", of(alias, columns)));
+        connection.execute(&format!(
+            "DELETE FROM {name} s USING {table} t WHERE NOT tiderace_deletes AND {has_same_key} AND {staged} = {stored}"
+        ))
+    }
+
     /// Applies all changes; returns the sinks' numbers with how many of their rows were refused.
     pub fn apply(self, connection: &mut Connection) -> PgResult<Vec<(usize, u64)>> {
         for stage in &self.stages {

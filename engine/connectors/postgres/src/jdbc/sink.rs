@@ -135,6 +135,8 @@ struct Run {
     is_ordered: bool,
     /// See [`JobRun::is_new_target`].
     is_new_target: bool,
+    /// See [`JobRun::is_resync`].
+    is_resync: bool,
     /// `None` if the sink needs none, or the role may not keep them.
     stamps: Option<Stamps>,
     known: Option<Arc<KnownTable>>,
@@ -184,6 +186,10 @@ impl JdbcSink {
 
     fn become_publisher(&self, run: &mut Run, checkpoints: &RunCheckpoints, number: Option<u64>) -> PgResult<()> {
         let mut connection = run.link.connection.take().map_or_else(|| self.settings.connect(&run.link.stop), Ok)?;
+        if run.is_resync {
+            let table = commit_table(&mut connection, self.settings.commit_table.as_deref(), &run.target.table)?;
+            ledger::forgive_losses(&mut connection, &table, &self.settings.name, checkpoints)?;
+        }
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number, run.is_new_target)?;
         let (refusals, guards) = (run.refusals.clone(), (run.stamps.clone(), run.known.clone()));
         let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, guards)?;
@@ -257,8 +263,18 @@ impl JdbcSink {
         let is_ordered = ordered::is_needed(&mut connection, &target)?;
         let link =
             Link { settings: settings.clone(), stop, connection: matches!(role, Role::Unclaimed(_)).then_some(connection) };
-        let mut started =
-            Run { target, columns, refusals, is_ordered, is_new_target: run.is_new_target(), stamps, known, role, link };
+        let mut started = Run {
+            target,
+            columns,
+            refusals,
+            is_ordered,
+            is_new_target: run.is_new_target(),
+            is_resync: run.is_resync(),
+            stamps,
+            known,
+            role,
+            link,
+        };
         if let Some(checkpoints) = checkpoints.filter(|_| run.workers() == 1) {
             self.become_publisher(&mut started, checkpoints, None)?;
         }
@@ -278,6 +294,8 @@ impl PlannedSink for JdbcSink {
         capabilities.stores_instants = true;
         capabilities.needs_one_publisher = self.settings.delivery.is_exactly_once != Some(false);
         capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
+        capabilities.replaces_rows =
+            !(self.settings.key.is_empty() || capabilities.is_at_least_once || self.settings.delivery.allows_partial_commits);
         capabilities.shared_files = &[KnownTarget::FILE];
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
@@ -353,7 +371,7 @@ impl TwoPhaseCommit for JdbcSink {
         self.with_run(|Run { role, link, .. }| {
             let Role::Publisher(member) = role else { return Outbox::refuse_unsent(pieces) };
             // Only a Kafka sink of the same name has pieces that are not files.
-            if pieces.chunks(1).any(|piece| Outbox::records(piece) == 0) {
+            if pieces.chunks(1).any(|piece| Outbox::records(piece) == 0 && !SinkCapabilities::is_replacement(piece)) {
                 Outbox::refuse_unsent(pieces)?;
             }
             let Some(mut group) = member.offer(version, pieces)? else { return Ok(()) };
@@ -374,6 +392,7 @@ impl TwoPhaseCommit for JdbcSink {
                     let loads = linked.iter().filter(|(_, pieces)| !pieces.is_empty());
                     let loads = loads.map(|(member, pieces)| Load {
                         ledger: &member.ledger,
+                        target: &member.target,
                         refusals: &member.refusals,
                         pieces,
                         stamp: member.stamps.as_ref().map(|stamps| stamps.of_checkpoint(version)),
@@ -433,7 +452,7 @@ impl CommitRecovery for JdbcSink {
             link.persist(|connection| {
                 // That revision counts its runs separately.
                 let ledger = &self.claim(connection, target, earlier, None, false)?;
-                let loads = vec![Load { ledger, refusals, pieces, stamp: stamp.clone() }];
+                let loads = vec![Load { ledger, target, refusals, pieces, stamp: stamp.clone() }];
                 ledger::commit(
                     connection,
                     earlier.version,

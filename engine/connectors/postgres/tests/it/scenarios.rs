@@ -236,6 +236,11 @@ fn edits() {
 }
 
 #[test]
+fn resync() {
+    run("resync");
+}
+
+#[test]
 fn capture() {
     run("capture");
 }

@@ -47,7 +47,7 @@ use crate::settings::functions::Semantics;
 use crate::settings::logical_rules::LogicalRules;
 use crate::settings::tuning;
 use crate::settings::version::{self, PlanRule, PlanVersion};
-use crate::settings::{LengthPolicy, Settings, flink, roles, s3, text};
+use crate::settings::{LengthPolicy, Settings, flink, resync, roles, s3, text};
 use crate::stream::program::Program;
 use crate::time::Zone;
 
@@ -560,6 +560,7 @@ impl ScriptPlanner<'_> {
                     table_options,
                     addresses,
                     connectors: self.options.connectors.clone(),
+                    resync_requests: resync::requests(&self.options.config, &self.assignments),
                     uids,
                     incomplete: BTreeMap::new(),
                     join_keys: self.options.inherited.join_keys.clone(),
