@@ -93,6 +93,21 @@ impl LineDecoder for ChangelogLines {
     }
 }
 
+/// The old and the new row of each change. An old image alone (its new one is elsewhere) is a delete, a new image alone an
+/// insert: their sum is the same.
+pub(super) fn images(rows: usize, kinds: Option<&[RowKind]>) -> impl Iterator<Item = (Option<usize>, Option<usize>)> {
+    let kind = move |row: usize| kinds.map_or(RowKind::Insert, |kinds| kinds[row]);
+    let mut rows = (0..rows).peekable();
+    std::iter::from_fn(move || {
+        let row = rows.next()?;
+        Some(match kind(row) {
+            RowKind::UpdateBefore => (Some(row), rows.next_if(|next| kind(*next) == RowKind::UpdateAfter)),
+            RowKind::Delete => (Some(row), None),
+            RowKind::Insert | RowKind::UpdateAfter => (None, Some(row)),
+        })
+    })
+}
+
 /// Writes `{"before":…,"after":…,"op":…}`. A `-U` and the following `+U` become one `u`.
 pub struct DebeziumEncoder(RecordWriter);
 
@@ -106,17 +121,12 @@ impl DebeziumEncoder {
 impl Encoder for DebeziumEncoder {
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Vec<u8>) -> Result<()> {
         let cells = self.0.cells(rows)?;
-        let kind = |row: usize| kinds.map_or(RowKind::Insert, |kinds| kinds[row]);
         let mut line = String::new();
-        let mut row = 0;
-        while row < rows.num_rows() {
-            // An old image alone (its new one is elsewhere) is a delete, a new image alone an insert: their sum is the same.
-            let (before, after, op) = match kind(row) {
-                RowKind::UpdateBefore if row + 1 < rows.num_rows() && kind(row + 1) == RowKind::UpdateAfter => {
-                    (Some(row), Some(row + 1), "u")
-                }
-                RowKind::UpdateBefore | RowKind::Delete => (Some(row), None, "d"),
-                RowKind::Insert | RowKind::UpdateAfter => (None, Some(row), "c"),
+        for (before, after) in images(rows.num_rows(), kinds) {
+            let op = match (before, after) {
+                (Some(_), Some(_)) => "u",
+                (Some(_), None) => "d",
+                (None, _) => "c",
             };
             line.clear();
             for (name, image) in [("{\"before\":", before), (",\"after\":", after)] {
@@ -130,7 +140,6 @@ impl Encoder for DebeziumEncoder {
             line.push_str(op);
             line.push_str("\"}\n");
             out.extend_from_slice(line.as_bytes());
-            row += if op == "u" { 2 } else { 1 };
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 //! ```
 //! A bad record never affects its neighbours. Formats know nothing of files: the connector frames, names and counts the bytes.
 
+mod binlog;
 mod builders;
 #[doc(hidden)]
 pub mod cells;
@@ -15,6 +16,7 @@ pub mod columns;
 pub(crate) mod csv;
 pub(crate) mod debezium;
 pub mod encoding;
+pub(crate) mod envelope;
 #[doc(hidden)]
 pub mod filter;
 pub(crate) mod json;
@@ -31,6 +33,7 @@ mod run;
 pub mod scalar;
 #[doc(hidden)]
 pub mod stage;
+mod table_format;
 mod text_options;
 pub(crate) mod text_records;
 mod vector;
@@ -56,6 +59,7 @@ pub use json::{RecordReader, RecordWriter};
 #[doc(hidden)]
 pub use lines::{raw_text, rejected};
 pub use parquet::ParquetOptions;
+pub(crate) use table_format::TableFormat;
 pub use text_options::TextOptions;
 
 /// One format: its options and what it can do.
@@ -84,6 +88,12 @@ pub const COMMON_OPTIONS: &[OptionSpec] = &[
 pub fn formats() -> &'static [FormatSpec] {
     &[
         FormatSpec {
+            name: binlog::CANAL,
+            doc: "One Canal message per line: {\"data\": [{…}], \"old\": [{…}], \"type\": \"UPDATE\"}, also INSERT, DELETE.",
+            options: binlog::CANAL_OPTIONS,
+            is_append_only: false,
+        },
+        FormatSpec {
             name: "changelog-json",
             doc: "One change per line: {\"data\": {…}, \"op\": \"+I\"}, also -U, +U, -D.",
             options: changelog::CHANGELOG_OPTIONS,
@@ -101,6 +111,12 @@ pub fn formats() -> &'static [FormatSpec] {
             doc: "JSON objects: one per line, or all in one array.",
             options: json::OPTIONS,
             is_append_only: true,
+        },
+        FormatSpec {
+            name: binlog::MAXWELL,
+            doc: "One Maxwell record per line: {\"data\": {…}, \"old\": {…}, \"type\": \"update\"}, also insert, delete.",
+            options: binlog::MAXWELL_OPTIONS,
+            is_append_only: false,
         },
         FormatSpec {
             name: "parquet",
@@ -163,28 +179,21 @@ pub(crate) const RECORD_BYTES_DEFAULT: usize = 1 << 20;
 pub(crate) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 impl Format {
-    /// Reads `'format'` and its options.
+    /// Reads `'format'` and its options. Refuses the formats that [`FormatKind`] doesn't have.
     pub fn read(options: &Options) -> Result<Self> {
-        let name = options.required("format").map_err(|e| e.hint(format!("available formats: {}", names())))?;
-        let Some(spec) = format(name) else {
-            return Err(Diagnostic::new(Code::UnknownFormat, format!("unknown format '{name}'"))
-                .at(options.span("format"))
-                .hint(format!("available formats: {}", names())));
-        };
-        let kind = match spec.name {
+        let kind = match spec_of(options)?.name {
             "changelog-json" => FormatKind::ChangelogJson(JsonOptions::read(options, "changelog-json")?),
             "csv" => FormatKind::Csv(CsvOptions::read(options)?),
             "debezium-json" => FormatKind::DebeziumJson(DebeziumOptions::read(options)?),
             "json" => FormatKind::Json(JsonOptions::read(options, "json")?),
             "parquet" => FormatKind::Parquet(ParquetOptions::read(options)?),
             "raw" => FormatKind::Raw,
-            other => return Err(Diagnostic::internal(format!("format '{other}' has no reader"))),
+            other => {
+                let message = format!("format '{other}' is only supported for files and topics");
+                return Err(Diagnostic::new(Code::UnknownFormat, message).at(options.span("format")));
+            }
         };
-        let record_bytes_max = options.bytes("max-record-size")?.unwrap_or(RECORD_BYTES_DEFAULT as u64);
-        if !(16..=RECORD_BYTES_MAX as u64).contains(&record_bytes_max) {
-            return Err(options.invalid("max-record-size", "must be between 16 B and 256 MiB"));
-        }
-        Ok(Self { kind, record_bytes_max: record_bytes_max as usize })
+        Ok(Self { kind, record_bytes_max: record_bytes_max(options)? })
     }
 
     /// Whether its records only ever insert rows.
@@ -223,7 +232,7 @@ impl Format {
             FormatKind::Csv(options) => Box::new(csv::CsvDecoder::new(schema, declared, options.clone(), max)?),
             FormatKind::DebeziumJson(options) => {
                 let rows = debezium::DebeziumLines::new(schema, declared, *options, placeholder.clone())?;
-                Box::new(json::JsonDecoder::new(debezium::metadata::WithMetadata::new(rows, metadata)?, max))
+                Box::new(json::JsonDecoder::new(envelope::WithMetadata::new(rows, metadata)?, max))
             }
             FormatKind::Json(options) => Box::new(json::JsonDecoder::new(json::JsonLines::new(schema, declared, *options)?, max)),
             FormatKind::Raw => Box::new(LineFramer::new(raw::RawLines::new(schema, declared)?, max)),
@@ -260,8 +269,21 @@ impl Format {
     }
 }
 
-fn names() -> String {
-    formats().iter().map(|spec| spec.name).collect::<Vec<_>>().join(", ")
+/// The format that `options` name.
+fn spec_of(options: &Options) -> Result<&'static FormatSpec> {
+    let available = || format!("available formats: {}", Vec::from_iter(formats().iter().map(|spec| spec.name)).join(", "));
+    let name = options.required("format").map_err(|e| e.hint(available()))?;
+    format(name).ok_or_else(|| {
+        Diagnostic::new(Code::UnknownFormat, format!("unknown format '{name}'")).at(options.span("format")).hint(available())
+    })
+}
+
+fn record_bytes_max(options: &Options) -> Result<usize> {
+    let bytes = options.bytes("max-record-size")?.unwrap_or(RECORD_BYTES_DEFAULT as u64);
+    if !(16..=RECORD_BYTES_MAX as u64).contains(&bytes) {
+        return Err(options.invalid("max-record-size", "must be between 16 B and 256 MiB"));
+    }
+    Ok(bytes as usize)
 }
 
 /// A decoder's output since the last call.

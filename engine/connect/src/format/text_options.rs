@@ -53,7 +53,7 @@ impl TextOptions {
     }
 
     /// Like [`Self::decoder`]; `debezium-json` appends the envelope fields `metadata` to the columns.
-    pub(crate) fn decoder_with_metadata(
+    pub(super) fn decoder_with_metadata(
         &self,
         format: &Format,
         schema: &SchemaRef,
@@ -88,7 +88,7 @@ impl TextOptions {
         self.recoded(inner, format, columns)
     }
 
-    fn recoded(&self, inner: Box<dyn Decoder>, format: &Format, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
+    pub(super) fn recoded(&self, inner: Box<dyn Decoder>, format: &Format, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
         let is_bytes =
             |data_type: &DataType| matches!(data_type, DataType::Binary | DataType::BinaryView | DataType::LargeBinary);
         let takes_bytes = format.kind == FormatKind::Raw && declared.fields().iter().any(|field| is_bytes(field.data_type()));

@@ -4,30 +4,30 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::RecordBatch;
 
+use super::binlog::BinlogLines;
 use super::cells::Cells;
-use super::changelog::{ChangelogEncoder, ChangelogLines, DebeziumEncoder};
-use super::csv::{CsvDecoder, CsvEncoder, CsvReading, SKIP_LINES};
+use super::changelog::ChangelogLines;
+use super::csv::{CsvDecoder, CsvReading, SKIP_LINES};
 use super::debezium::DebeziumLines;
-use super::debezium::metadata::{self, WithMetadata};
 use super::encoding::Charset;
-use super::json::{JsonEncoder, JsonLines};
+use super::envelope::{WithMetadata, keys_of};
+use super::json::JsonLines;
 use super::lines::LineFramer;
 use super::raw::{RawEncoder, RawLines};
 use super::records::{Decoders, Encoders, RecordDecoder, RecordEncoder, RecordFormat, RecordTable, Records};
 use super::text_options::RAW_CHARSET;
-use super::{Encoder, Format, FormatKind, formats};
+use super::{Encoder, FormatKind, TableFormat, formats};
 use crate::connect::{Options, RowKind};
 use crate::error::{Diagnostic, Result};
 
 /// The built-in record formats.
 pub(crate) static TEXT_FORMATS: LazyLock<Vec<RecordFormat>> = LazyLock::new(|| {
     let of_text = formats().iter().filter(|spec| spec.name != "parquet");
-    let metadata = |name| if name == "debezium-json" { metadata::KEYS } else { &[] };
-    of_text.map(|spec| RecordFormat { spec: *spec, of_running: &[], metadata: metadata(spec.name), decoders, encoders }).collect()
+    of_text.map(|spec| RecordFormat { spec: *spec, of_running: &[], metadata: keys_of(spec.name), decoders, encoders }).collect()
 });
 
-fn read(options: &Options) -> Result<Format> {
-    let format = Format::read(options)?;
+fn read(options: &Options) -> Result<TableFormat> {
+    let format = TableFormat::read(options)?;
     for key in ["csv.header", "csv.ignore-first-line", "csv.allow-comments"] {
         if matches!(format.kind, FormatKind::Csv(_)) && options.bool(key)? == Some(true) {
             return Err(options.invalid(key, "applies only to files; here each record is one row"));
@@ -49,11 +49,18 @@ fn no_records() -> Diagnostic {
 }
 
 fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
-    let Format { kind, record_bytes_max: max } = read(table.options)?;
+    let format = read(table.options)?;
+    let (kind, max) = (format.kind.clone(), format.record_bytes_max);
     let reading = if matches!(kind, FormatKind::Csv(_)) { CsvReading::read(table.options)? } else { CsvReading::default() };
     let placeholder = super::text_options::placeholder(table.options, &kind)?;
     let (schema, declared, wanted) = (table.schema.clone(), table.declared.clone(), table.metadata.clone());
     let make = move || -> Result<Box<dyn RecordDecoder>> {
+        if let Some(binlog) = &format.binlog {
+            return Ok(Box::new(LineFramer::new(
+                WithMetadata::new(BinlogLines::new(&schema, &declared, binlog)?, &wanted)?,
+                max,
+            )));
+        }
         Ok(match &kind {
             FormatKind::ChangelogJson(options) => {
                 Box::new(LineFramer::new(ChangelogLines::new(&schema, &declared, *options)?, max))
@@ -78,16 +85,13 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     let (format, schema) = (read(table.options)?, table.schema.clone());
     format.check_sink(&schema, table.options)?;
     Ok(Arc::new(move || -> Result<Box<dyn RecordEncoder>> {
-        let lines =
-            |encoder: Box<dyn Encoder>, quote, joins_updates| Box::new(Lines { encoder, quote, joins_updates, text: Vec::new() });
-        Ok(match &format.kind {
-            FormatKind::ChangelogJson(options) => lines(Box::new(ChangelogEncoder::new(&schema, *options)?), None, false),
-            FormatKind::Csv(options) => lines(Box::new(CsvEncoder::new(&schema, options.clone())?), Some(options.quote), false),
-            FormatKind::DebeziumJson(options) => lines(Box::new(DebeziumEncoder::new(&schema, options.json)?), None, true),
-            FormatKind::Json(options) => lines(Box::new(JsonEncoder::new(&schema, *options)?), None, false),
-            FormatKind::Raw => Box::new(RawEncoder),
+        let quote = match &format.kind {
+            FormatKind::Csv(options) => Some(options.quote),
+            FormatKind::ChangelogJson(_) | FormatKind::DebeziumJson(_) | FormatKind::Json(_) => None,
+            FormatKind::Raw => return Ok(Box::new(RawEncoder)),
             FormatKind::Parquet(_) => return Err(no_records()),
-        })
+        };
+        Ok(Box::new(Lines { encoder: format.encoder(&schema)?, quote, joins_updates: format.has_updates(), text: Vec::new() }))
     }))
 }
 

@@ -23,6 +23,13 @@ pub enum Wire {
     ClockTime(Unit),
     /// An ISO string whose `Z` is meaningless.
     IsoText,
+    /// As MySQL prints it: booleans are numbers, and dates may be zero.
+    MySql {
+        /// Instants have no zone, and are in UTC.
+        is_utc: bool,
+        /// Bytes are characters of ISO 8859-1, not base64.
+        has_latin1_bytes: bool,
+    },
 }
 
 /// The number encoding observed in a column so far.

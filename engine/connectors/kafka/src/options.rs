@@ -88,8 +88,14 @@ const METADATA: &[(&str, &str)] = &[
     ("value.source.schema", "STRING"),
     ("value.source.table", "STRING"),
     ("value.source.properties", "MAP<STRING, STRING>"),
+    ("value.database", "STRING"),
+    ("value.table", "STRING"),
+    ("value.sql-type", "MAP<STRING, INT>"),
+    ("value.pk-names", "ARRAY<STRING>"),
+    ("value.primary-key-columns", "ARRAY<STRING>"),
+    ("value.event-timestamp", "TIMESTAMP_LTZ(3)"),
 ];
-/// The number of [`METADATA`] entries that belong to the record; the rest are Debezium's.
+/// The number of [`METADATA`] entries that belong to the record; the rest are those of formats.
 const METADATA_OF_RECORD: usize = 8;
 
 pub static KAFKA: ConnectorSpec = ConnectorSpec {

@@ -309,10 +309,10 @@ pub(crate) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::Co
     connector.map(Connector::spec).map_err(|error| error.at(def.options.span("connector").unwrap_or(def.span)))
 }
 
-pub(crate) fn is_debezium(options: &Options) -> bool {
-    options
-        .iter()
-        .any(|(key, name)| matches!(key, "format" | "value.format") && name.to_ascii_lowercase().starts_with("debezium"))
+/// Whether the name of the table's format begins with one of `producers`.
+pub(crate) fn has_format_of(options: &Options, producers: &[&str]) -> bool {
+    let is_of_producer = |name: &str| producers.iter().any(|producer| name.to_ascii_lowercase().starts_with(producer));
+    options.iter().any(|(key, name)| matches!(key, "format" | "value.format") && is_of_producer(&name))
 }
 
 fn connector_names(def: &TableDef) -> String {

@@ -75,6 +75,13 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
         ("source.schema", "STRING"),
         ("source.table", "STRING"),
         ("source.properties", "MAP<STRING, STRING>"),
+        // With 'canal-json' or 'maxwell-json':
+        ("database", "STRING"),
+        ("table", "STRING"),
+        ("sql-type", "MAP<STRING, INT>"),
+        ("pk-names", "ARRAY<STRING>"),
+        ("primary-key-columns", "ARRAY<STRING>"),
+        ("event-timestamp", "TIMESTAMP_LTZ(3)"),
     ],
 };
 

@@ -15,7 +15,7 @@ use tiderace_storage::{create_directory, rename_new, sync_directory};
 use super::compression::Compression;
 use crate::connect::RowKind;
 use crate::error::{Code, Diagnostic, Result};
-use crate::format::{Encoder, Format, FormatKind};
+use crate::format::{Encoder, FormatKind, TableFormat};
 
 /// Encoded bytes are handed to the system in pieces of about this size.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -115,7 +115,7 @@ fn without_values(path: &Path) -> PathBuf {
 
 impl PartFile {
     /// Creates the hidden file for `folder/name`; neither may exist. Creates the folder if it is missing.
-    pub fn create(folder: &Path, name: &str, format: &Format, schema: &SchemaRef, compression: Compression) -> Result<Self> {
+    pub fn create(folder: &Path, name: &str, format: &TableFormat, schema: &SchemaRef, compression: Compression) -> Result<Self> {
         let (hidden, name) = (hidden_name(folder, name), folder.join(name));
         let open = || -> io::Result<File> {
             if !folder.is_dir() {
@@ -368,7 +368,7 @@ mod tests {
     }
 
     fn create(folder: &Path) -> PartFile {
-        let format = Format::read(&Options::new([("format".to_owned(), "json".to_owned(), None)])).unwrap();
+        let format = TableFormat::read(&Options::new([("format".to_owned(), "json".to_owned(), None)])).unwrap();
         PartFile::create(folder, "part", &format, &batch(1).schema(), Compression::None).unwrap()
     }
 

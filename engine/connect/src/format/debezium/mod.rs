@@ -7,7 +7,7 @@
 //! The schema specifies how numbers and times are encoded; without it, ambiguous values are rejected. Nothing is guessed, since a
 //! wrong number would go unnoticed.
 
-pub(crate) mod metadata;
+mod metadata;
 mod mongo;
 mod old_rows;
 mod other;

@@ -39,6 +39,23 @@ impl RecordWriter {
     pub fn write(&self, cells: &[(String, Cells)], row: usize, out: &mut String) {
         cells::write_json_object(cells, row, self.standard, self.ignore_nulls, out);
     }
+
+    /// Appends an object of the values of row `old` that differ in row `new`, NULL included.
+    pub(in crate::format) fn write_changed(&self, cells: &[(String, Cells)], old: usize, new: usize, out: &mut String) {
+        out.push('{');
+        for (name, cell) in cells {
+            let start = out.len();
+            out.push_str(name);
+            cell.write_json(old, self.standard, self.ignore_nulls, out);
+            let end = out.len();
+            cell.write_json(new, self.standard, self.ignore_nulls, out);
+            let is_changed = out[start + name.len()..end] != out[end..];
+            out.truncate(if is_changed { end } else { start });
+            out.extend(is_changed.then_some(','));
+        }
+        out.truncate(out.trim_end_matches(',').len());
+        out.push('}');
+    }
 }
 
 /// The encoder of `json`.

@@ -1,11 +1,13 @@
 //! Values whose JSON encoding differs from their column's type: see [`Wire`].
 
+use smallvec::SmallVec;
+
 use super::decode::ValueReader;
 use super::scan::Scanner;
 use crate::error::Code;
 use crate::error::record::value;
 use crate::format::columns::{Column, Decode, Kind, TextRules, flaw};
-use crate::format::scalar::Misfit;
+use crate::format::scalar::{self, Misfit};
 use crate::format::wire::{self, Numbers, Reading, Wire};
 
 /// The connector setting that makes numbers decodable.
@@ -25,6 +27,12 @@ impl ValueReader {
         let is_text = first? == b'"';
         let has_fraction = column.holds_fractions();
         match (column.wire, &column.kind) {
+            (Wire::MySql { .. }, Kind::Bool(_)) if is_number => {
+                Some(scanner.number().and_then(|text| mysql_boolean(column, text)))
+            }
+            (Wire::MySql { is_utc, has_latin1_bytes }, _) if is_text => {
+                Some(self.mysql_text(scanner, column, is_utc, has_latin1_bytes))
+            }
             (Wire::Decimal(scale), kind)
                 if is_text && (has_fraction.is_some() || matches!(kind, Kind::Text(_) | Kind::Json(_))) =>
             {
@@ -106,10 +114,44 @@ impl ValueReader {
         )
     }
 
+    fn mysql_text(&mut self, scanner: &mut Scanner<'_>, column: &mut Column, is_utc: bool, has_latin1_bytes: bool) -> Decode<()> {
+        let text = scanner.string(&mut self.scratch)?;
+        let rules = TextRules { timestamps: self.options.timestamps, raw_bytes: false };
+        match &mut column.kind {
+            Kind::Bool(_) => return mysql_boolean(column, text),
+            Kind::Date(_) | Kind::Timestamp(..) if text.starts_with("0000-00-00") => {
+                if !column.field.is_nullable() {
+                    let message =
+                        format!("field '{}' is a zero date, which is NULL, but its column is NOT NULL", column.field.name());
+                    return flaw(Code::MissingField, message);
+                }
+                column.append_null();
+            }
+            Kind::Timestamp(times, true) if is_utc => match scalar::parse_timestamp(text, false, rules.timestamps) {
+                Ok(us) => times.append_value(us),
+                Err(_) => return column.append_text(text, rules),
+            },
+            Kind::Bytes(bytes) if has_latin1_bytes => {
+                match text.chars().map(u8::try_from).collect::<Result<SmallVec<[u8; 256]>, _>>() {
+                    Ok(value) => bytes.append_value(value),
+                    Err(_) => return column.misfit(Misfit::Type, text),
+                }
+            }
+            _ => return column.append_text(text, rules),
+        }
+        Ok(())
+    }
+
     fn iso_text(&mut self, scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
         let text = scanner.string(&mut self.scratch)?;
         column.append_text(text.strip_suffix('Z').unwrap_or(text), TextRules::default())
     }
+}
+
+/// As in MySQL, any number but 0 is true.
+fn mysql_boolean(column: &mut Column, text: &str) -> Decode<()> {
+    let word = scalar::parse_integer(text).map_or(text, |number| if number == 0 { "false" } else { "true" });
+    column.append_text(word, TextRules::default())
 }
 
 /// Reads a count of days or sub-second units, according to the column's encoding.

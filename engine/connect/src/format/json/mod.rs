@@ -49,7 +49,7 @@ pub const OPTIONS: &[OptionSpec] = &[
 ];
 
 impl JsonOptions {
-    /// Reads the options with the given prefix: `json`, `debezium-json` or `changelog-json`.
+    /// Reads the options with the name of a format as their prefix, such as `json`.
     pub fn read(options: &Options, prefix: &str) -> Result<Self> {
         let key = |name: &str| format!("{prefix}.{name}");
         if options.text(&key("ignore-parse-errors")).is_some_and(|value| !value.eq_ignore_ascii_case("false")) {

@@ -177,3 +177,17 @@ fn a_new_job_stops_only_if_a_row_of_its_backlog_is_deleted_unseen() {
     // The same gap is harmless for a job that never saw the row.
     assert_eq!(select(&table(&[BOUNDED]), "SELECT k FROM t", 1), sorted((1..fillers.start).map(|k| k.to_string())));
 }
+
+#[test]
+fn repeated_changes_of_canal_count_once_and_are_written_as_maxwell_does() {
+    let broker = &*SHARED;
+    ["canal", "maxwell"].iter().for_each(|topic| broker.topic(topic, 1));
+    let insert = r#"{"table":"t","data":[{"id":"1","n":"5"},{"id":"2","n":"6"}],"type":"INSERT"}"#;
+    let update = r#"{"table":"t","data":[{"id":"1","n":"7"}],"old":[{"n":"5"}],"type":"UPDATE"}"#;
+    broker.send("canal", [insert, insert, update, update].map(|value| (0, "t", value)));
+    let columns = "t (id INT, n INT, name STRING METADATA FROM 'value.table', primary key (id) NOT ENFORCED)";
+    let totals = broker.table("o (name STRING, n BIGINT)", "maxwell", &["'format' = 'maxwell-json'", BOUNDED]);
+    let source = broker.table(columns, "canal", &["'format' = 'canal-json'", BOUNDED]);
+    run(job(&format!("{source} {totals} INSERT INTO o SELECT name, sum(n) FROM t GROUP BY name;"))).unwrap();
+    assert_eq!(select(&totals, "SELECT * FROM o", 1), ["t 13"]);
+}

@@ -7,7 +7,7 @@ use datafusion::common::Result;
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, cast};
 
-use crate::bind::table::is_debezium;
+use crate::bind::table::has_format_of;
 use crate::connect::Options;
 use crate::format::columns::set_json;
 use crate::functions::json_text;
@@ -19,8 +19,8 @@ pub(crate) fn is_declared_json(field: &Field) -> bool {
 
 /// `field` as a table with these `options` stores it; `None` if it is so already.
 pub(crate) fn for_table(field: &FieldRef, options: &Options) -> Option<FieldRef> {
-    // Debezium puts a document's text into a string.
-    Some(marked(field, !is_debezium(options))).filter(|marked| marked != field)
+    // Debezium and Canal put a document's text into a string.
+    Some(marked(field, !has_format_of(options, &["debezium", "canal-json"]))).filter(|marked| marked != field)
 }
 
 fn marked(field: &FieldRef, is_embedded: bool) -> FieldRef {

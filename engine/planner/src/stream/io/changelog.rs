@@ -29,6 +29,8 @@ const STABLE_METADATA: &[&str] = &[
     "database_name",
     "schema_name",
     "table_name",
+    "database",
+    "table",
     "collection_name",
     "topic",
     "source.database",

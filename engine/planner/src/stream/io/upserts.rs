@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 
 use super::changelog::{has_changelog_format, starts_midstream};
 use super::readers::Reader;
-use crate::bind::table::{PlannedTable, is_debezium};
+use crate::bind::table::{PlannedTable, has_format_of};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::Connector;
 use crate::connect::table_options::CHANGELOG_COMPLETE;
@@ -39,12 +39,12 @@ pub(crate) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
 pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t PlannedTable) -> Result<Option<&'t [usize]>> {
     let (def, all) = (&table.def, table.def.options.connectors());
     let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(Connector::takes_records);
-    // Debezium delivers at least once. These readers keep state for each row anyway.
+    // These producers deliver at least once, and these readers keep state for each row anyway.
     let repeats_by_default = || {
         let counts = |reader| matches!(reader, Reader::Total | Reader::Groups | Reader::Rows);
         is_topic
             && !table.is_complete
-            && is_debezium(&def.options)
+            && has_format_of(&def.options, &["debezium", "canal-json", "maxwell-json"])
             && !def.primary_key.is_empty()
             && !starts_midstream(def)
             && builder.joins.state_ttl_us == 0

@@ -28,7 +28,7 @@ use crate::connect::{
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
-use crate::format::{Format, FormatKind};
+use crate::format::{FormatKind, TableFormat};
 use crate::ids::Epoch;
 use crate::s3::Access;
 use crate::time::Watermark;
@@ -51,7 +51,7 @@ struct Shared {
     partition_names: Vec<String>,
     default_name: String,
     partitions_open_max: usize,
-    format: Format,
+    format: TableFormat,
     compression: Compression,
     file_bytes: u64,
     rollover_interval: Duration,
@@ -98,7 +98,7 @@ impl FileSink {
             )
             .hint("remove the column from the sink table"));
         }
-        let format = Format::read(options)?;
+        let format = TableFormat::read(options)?;
         let compression = match options.choice("compression", compression::WORDS)?.and_then(Compression::from_word) {
             Some(compression) if compression != Compression::None && matches!(format.kind, FormatKind::Parquet(_)) => {
                 return Err(options

@@ -12,14 +12,14 @@ use crate::builtin::filesystem::listing::FileInfo;
 use crate::builtin::filesystem::{SPEC, partition};
 use crate::error::record::with_values;
 use crate::error::{Code, Diagnostic, Result};
-use crate::format::debezium;
+use crate::format::{envelope, formats};
 
 /// Where a column of the source comes from.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ColumnOrigin {
     /// This column of the decoded batch.
     Data(usize),
-    /// This one of the Debezium envelope fields, which follow the data in the decoded batch.
+    /// This one of the fields of an envelope, which follow the data in the decoded batch.
     Envelope(usize),
     /// The part `name=value` of the file's path.
     Partition(String),
@@ -47,10 +47,12 @@ pub(super) fn metadata_origin(key: &str, data_type: &DataType) -> std::result::R
         "file.modification-time" => {
             (ColumnOrigin::ModificationTime, matches!(data_type, DataType::Timestamp(_, Some(_))), "TIMESTAMP_LTZ(3)")
         }
-        _ if debezium::metadata::KEYS.contains(&key) => {
-            return Err(format!("metadata '{key}' requires 'format' = 'debezium-json'"));
-        }
         _ => {
+            let offering = formats().iter().filter(|format| envelope::keys_of(format.name).contains(&key));
+            let offering = Vec::from_iter(offering.map(|format| format!("'{}'", format.name)));
+            if !offering.is_empty() {
+                return Err(format!("metadata '{key}' requires 'format' = {}", offering.join(" or ")));
+            }
             let keys: Vec<_> = SPEC.metadata.iter().map(|(key, _)| *key).collect();
             return Err(format!("unknown metadata '{key}'; available keys: {}", keys.join(", ")));
         }

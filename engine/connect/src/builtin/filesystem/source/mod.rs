@@ -43,7 +43,7 @@ use crate::connect::{
 };
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::filter::RowFilter;
-use crate::format::{Decoder, Format, FormatKind, TextOptions, debezium};
+use crate::format::{Decoder, FormatKind, TableFormat, TextOptions};
 use crate::ids::{CoreId, SplitId};
 use crate::s3::{Access, in_parallel};
 
@@ -72,9 +72,9 @@ struct Shared {
     /// The columns that come from the files' content.
     data: SchemaRef,
     declared: SchemaRef,
-    /// The metadata columns that come from Debezium envelopes, with their keys.
+    /// The metadata columns that come from the envelopes of change events, with their keys.
     envelope: Vec<(FieldRef, String)>,
-    format: Format,
+    format: TableFormat,
     text: TextOptions,
     filter: Option<RowFilter>,
     compression: Option<Compression>,
@@ -111,7 +111,7 @@ impl FileSource {
             None => Pattern::parse(path, is_recursive),
         };
         let pattern = pattern.map_err(|reason| options.invalid("path", reason))?;
-        let format = Format::read(options)?;
+        let format = TableFormat::read(options)?;
         let text = TextOptions::read(options, &format)?;
         let compression = options.choice("compression", compression::WORDS)?.and_then(Compression::from_word);
         let monitor_interval = options.duration("source.monitor-interval")?;
@@ -129,7 +129,7 @@ impl FileSource {
                     ColumnOrigin::Data(data.len() - 1)
                 }
                 Some(super::FILE_RECORD) => ColumnOrigin::Nothing,
-                Some(key) if matches!(format.kind, FormatKind::DebeziumJson(_)) && debezium::metadata::KEYS.contains(&key) => {
+                Some(key) if format.metadata().contains(&key) => {
                     envelope.push((Arc::clone(field), key.to_owned()));
                     ColumnOrigin::Envelope(envelope.len() - 1)
                 }
@@ -294,7 +294,7 @@ impl Shared {
     }
 
     fn decoder(&self) -> Result<Box<dyn Decoder>> {
-        let mut decoder = self.text.decoder_with_metadata(&self.format, &self.data, &self.declared, &self.envelope)?;
+        let mut decoder = self.format.decoder(&self.text, &self.data, &self.declared, &self.envelope)?;
         self.filter.iter().for_each(|filter| decoder.set_filter(filter));
         Ok(decoder)
     }
@@ -311,7 +311,7 @@ impl Shared {
         Traits {
             is_watched: self.monitor_interval.is_some(),
             has_tombstones: is_debezium,
-            has_updates: is_debezium,
+            has_updates: self.format.has_updates(),
             allows_shorter_files: self.allows_shorter_files,
         }
     }
