@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::kind::Kind;
-use super::{Column, FoundTable, Given, literal, parquet};
+use super::{FoundTable, Given, describe, literal};
 use crate::connect::filesystem::listing::{FileInfo, Pattern};
 use crate::connect::table_options::ON_ERROR;
 use crate::connect::{Connectors, Options};
@@ -57,42 +56,6 @@ pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Co
     options.set_settings(&given.settings);
     let table = describe(path, &options)?;
     Ok(Some(FoundTable { options: located.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(), ..table }))
-}
-
-/// Asks a connector for the table that `options` name. The result has no options.
-#[doc(hidden)]
-pub fn describe(name: &str, options: &Options) -> Result<FoundTable> {
-    let connector = options.connectors().require(options.required("connector")?)?;
-    let describe = connector.describer().ok_or_else(|| {
-        Diagnostic::new(Code::Unsupported, format!("connector '{}' cannot describe its tables", connector.spec().name))
-    })?;
-    let table = describe(options)?;
-    let (mut columns, mut unsupported) = (Vec::new(), table.unsupported);
-    for field in table.schema.fields() {
-        let name = field.name().clone();
-        match parquet::kind(field) {
-            Some(kind) if field.is_nullable() => columns.push(Column { name, kind }),
-            Some(kind) => columns.push(Column { name, kind: Kind::Declared(format!("{kind} NOT NULL")) }),
-            None => unsupported.push(name),
-        }
-    }
-    if columns.is_empty() {
-        return Err(Diagnostic::new(Code::NoColumns, format!("'{name}' has no column of a supported type")));
-    }
-    Ok(FoundTable {
-        path: name.to_owned(),
-        format: None,
-        columns,
-        primary_key: table.primary_key,
-        partitioned_by: table.partitioned_by,
-        options: Vec::new(),
-        unsupported,
-        notes: Vec::new(),
-        files: 0,
-        files_seen: 0,
-        is_partial: false,
-        ignores_keys: false,
-    })
 }
 
 /// Refuses a glob or a folder that matches data files of a lake table. A single file may be read by its name.

@@ -10,6 +10,7 @@ mod content;
 mod csv;
 mod csv_types;
 mod dates;
+mod described;
 mod given;
 mod header;
 mod json;
@@ -23,9 +24,9 @@ mod texts;
 use std::path::Path;
 
 pub use crate::format::csv::header::folded;
-pub use given::Given;
 #[doc(hidden)]
-pub use lake::describe;
+pub use described::{declare, describe, list};
+pub use given::Given;
 pub use name::{literal, of_path, quoted};
 pub use statement::FoundTable;
 
@@ -180,6 +181,7 @@ fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable
         ignores_keys: inspection.ignores_keys,
         columns: with_given(inspection.columns, path, given)?,
         options: inspection.options,
+        secrets: Vec::new(),
         unsupported: inspection.unsupported,
         notes: inspection.notes,
         files: files.len(),

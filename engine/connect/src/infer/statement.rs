@@ -16,6 +16,8 @@ pub struct FoundTable {
     pub(super) primary_key: Vec<String>,
     pub(super) partitioned_by: Vec<String>,
     pub(super) options: Vec<(String, String)>,
+    /// Further options, each with the name of its secret.
+    pub(super) secrets: Vec<(String, String)>,
     pub(super) unsupported: Vec<String>,
     pub(super) notes: Vec<String>,
     pub(super) files: usize,
@@ -67,7 +69,8 @@ impl FoundTable {
         }
         let of_files = self.format.map(|format| [("connector", "filesystem"), ("path", self.path.as_str()), ("format", format)]);
         let all = of_files.into_iter().flatten().chain(self.options.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-        let options: Vec<String> = all.map(|(key, value)| format!("  {} = {}", literal(key), literal(value))).collect();
+        let secrets = self.secrets.iter().map(|(key, name)| format!("  {} = SECRET {}", literal(key), literal(name)));
+        let options = Vec::from_iter(all.map(|(key, value)| format!("  {} = {}", literal(key), literal(value))).chain(secrets));
         if !options.is_empty() {
             let _infallible = write!(out, " WITH (\n{}\n)", options.join(",\n"));
         }

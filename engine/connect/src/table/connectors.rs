@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use crate::connect::composite::PlanComposite;
-use crate::connect::{ConnectorSpec, Describe, EditRules, Options, connectors, datagen, filesystem, memory, nexmark};
+use crate::connect::{ConnectorSpec, Describe, EditRules, List, Options, connectors, datagen, filesystem, memory, nexmark};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
@@ -37,6 +37,7 @@ pub struct Connector {
     stamps_records: bool,
     composite: Option<PlanComposite>,
     describe: Option<Describe>,
+    list: Option<List>,
 }
 
 impl Connector {
@@ -54,6 +55,7 @@ impl Connector {
             stamps_records: false,
             composite: None,
             describe: None,
+            list: None,
         }
     }
 
@@ -139,6 +141,18 @@ impl Connector {
     #[must_use]
     pub fn describer(&self) -> Option<Describe> {
         self.describe
+    }
+
+    /// Its tables are in a database whose catalog `list` reads. Unlike [`Self::described_by`], this says nothing of batch queries.
+    #[must_use]
+    pub fn listed_by(self, list: List) -> Self {
+        Self { list: Some(list), ..self }
+    }
+
+    /// See [`Self::listed_by`].
+    #[must_use]
+    pub fn lister(&self) -> Option<List> {
+        self.list
     }
 
     /// Its name, options and constructors.

@@ -8,6 +8,44 @@ use crate::error::Result;
 /// Reads the schema of the table that the options name. It does I/O, and fails instead of waiting for an unavailable system.
 pub type Describe = fn(&Options) -> Result<TableDescription>;
 
+/// Reads the schemas of all tables that the options cover, in the order of their names, over one connection. Without the options
+/// that name a table they cover a whole database; with them, that table must exist. It does I/O, like [`Describe`].
+pub type List = fn(&Options) -> Result<Vec<ListedTable>>;
+
+/// One result of a [`List`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ListedTable {
+    /// The schema within the database; `None` where the system has none, or finds the table without it.
+    pub namespace: Option<String>,
+    /// The name, without quotes.
+    pub name: String,
+    /// What a declaration sets, on top of the options that were listed, to use exactly this table.
+    pub options: Vec<(String, String)>,
+    /// Its columns and key.
+    pub description: TableDescription,
+}
+
+impl ListedTable {
+    /// A table without a namespace and options.
+    #[must_use]
+    pub fn new(name: String, description: TableDescription) -> Self {
+        Self { namespace: None, name, options: Vec::new(), description }
+    }
+
+    /// The name, after its namespace and a dot if it has one.
+    #[must_use]
+    pub fn full_name(&self) -> String {
+        self.namespace.as_ref().map_or_else(|| self.name.clone(), |namespace| format!("{namespace}.{}", self.name))
+    }
+
+    /// All options of the table's declaration; `listed` are those that found it.
+    #[must_use]
+    pub fn options_with(&self, listed: &Options) -> Options {
+        self.options.iter().fold(listed.clone(), |all, (key, value)| all.with(key, value))
+    }
+}
+
 /// What `tiderace schema` needs to print the `CREATE TABLE` of an existing table.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -20,12 +58,14 @@ pub struct TableDescription {
     pub partitioned_by: Vec<String>,
     /// The names of the columns that `schema` lacks because their types are unsupported.
     pub unsupported: Vec<String>,
+    /// What the user has to know before the table is used, each to follow its name.
+    pub notes: Vec<String>,
 }
 
 impl TableDescription {
     /// A table without a key and partitions.
     #[must_use]
     pub fn new(schema: SchemaRef) -> Self {
-        Self { schema, primary_key: Vec::new(), partitioned_by: Vec::new(), unsupported: Vec::new() }
+        Self { schema, primary_key: Vec::new(), partitioned_by: Vec::new(), unsupported: Vec::new(), notes: Vec::new() }
     }
 }

@@ -60,6 +60,13 @@ pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attri
     rows.into_iter().map(attribute).collect()
 }
 
+/// A condition on `column`: that it is `name`, or else, if no row of `exact` has that name, that it matches it as a pattern.
+pub fn named(connection: &mut Connection, column: &str, name: &str, exact: &str) -> PgResult<String> {
+    let is_equal = format!("{column} = {}", literal(name));
+    let exists: bool = connection.value(&format!("SELECT EXISTS (SELECT FROM {exact} AND {is_equal})::text"))?;
+    Ok(if exists { is_equal } else { format!("{column} ~ {}", literal(&format!("^(?:{name})$"))) })
+}
+
 /// A table's name with its schema, so that it doesn't depend on the search path.
 pub fn full_name(connection: &mut Connection, name: &str) -> PgResult<String> {
     let name = literal(name);

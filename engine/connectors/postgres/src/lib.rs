@@ -5,6 +5,7 @@
 mod catalog;
 mod cdc;
 mod connection;
+mod describe;
 mod fault;
 mod jdbc;
 mod login;
@@ -24,5 +25,6 @@ pub fn register(connectors: Connectors) -> Connectors {
         (OptionEffect::Location, &["database-name", "schema-name", "table-name"]),
         (OptionEffect::None, &["slot.name", "debezium.publication.name"]),
     ]);
-    connectors.with_connector(cdc.with_edit_rules(cdc_rules)).with_connector(jdbc::connector())
+    let cdc = cdc.with_edit_rules(cdc_rules).listed_by(describe::list_captured);
+    connectors.with_connector(cdc).with_connector(jdbc::connector().listed_by(describe::list_jdbc))
 }

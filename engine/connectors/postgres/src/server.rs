@@ -3,8 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use tiderace_base::error::Result;
+use tiderace_connect::connect::Options;
+
 use crate::connection::{list, literal};
-use crate::tls::Tls;
+use crate::tls::{BINDINGS, Binding, MODES, Mode, Tls};
 
 pub const PORT: u16 = 5432;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +65,26 @@ impl Default for Server {
 }
 
 impl Server {
+    /// Reads the options of `postgres-cdc`.
+    pub fn of_capture(options: &Options) -> Result<Self> {
+        let pem = |name: &str| options.text(&format!("debezium.database.{name}")).map(str::to_owned);
+        let mode = options.choice("debezium.database.sslmode", MODES)?.and_then(Mode::named).unwrap_or_default();
+        let binding = options.choice("debezium.database.channelBinding", BINDINGS)?.and_then(Binding::named).unwrap_or_default();
+        Ok(Self {
+            host: options.required("hostname")?.to_owned(),
+            port: options.parsed("port", "a port", |text| text.parse().ok())?.unwrap_or(PORT),
+            database: options.required("database-name")?.to_owned(),
+            user: options.required("username")?.to_owned(),
+            password: options.text("password").unwrap_or_default().to_owned(),
+            tls: Tls { mode, binding, roots: pem("sslrootcert"), certificate: pem("sslcert"), key: pem("sslkey") },
+            connect_timeout: options.duration("connect.timeout")?.unwrap_or(CONNECT_TIMEOUT),
+            // Back-pressure can prolong a snapshot query indefinitely.
+            settings: vec![("statement_timeout".to_owned(), "0".to_owned())],
+            is_secret: options.secret_name("hostname").is_some(),
+            ..Self::default()
+        })
+    }
+
     pub fn is_same_database(&self, other: &Self) -> bool {
         (&self.host, self.port, &self.database) == (&other.host, other.port, &other.database)
     }

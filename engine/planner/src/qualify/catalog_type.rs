@@ -1,11 +1,12 @@
 //! The options of `CREATE CATALOG`.
 
+use super::jdbc::{JDBC, JdbcCatalog};
 use crate::connect::table_options::unknown_options;
 use crate::connect::{Connectors, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::statement::catalog::ICEBERG;
 
-const TYPES: &str = "supported types: 'iceberg', 'delta-catalog', 'generic_in_memory'";
+const TYPES: &str = "supported types: 'iceberg', 'jdbc', 'delta-catalog', 'generic_in_memory'";
 /// The options that describe the catalog itself, and so are not passed to its tables.
 const OWN_KEYS: &[&str] = &["type", "default-database", "property-version", "cache-enabled"];
 
@@ -15,6 +16,7 @@ pub(super) enum CatalogType {
     Delta,
     /// With the options that its tables inherit.
     Iceberg(Box<Options>),
+    Jdbc(Box<JdbcCatalog>),
 }
 
 impl CatalogType {
@@ -25,8 +27,13 @@ impl CatalogType {
             return Err(options.invalid("cache-enabled", "cannot be true: tables are not cached").hint("remove the option"));
         }
         let rest = options.clone().without(OWN_KEYS);
+        let located = |error: Diagnostic| error.clone().at(error.span.or(options.span("type")));
         match name_in(options, "type")?.unwrap_or_default().to_ascii_lowercase().as_str() {
-            ICEBERG => iceberg(rest, connectors).map_err(|error| error.clone().at(error.span.or(options.span("type")))),
+            ICEBERG => {
+                let inherited = for_tables(rest, ICEBERG, &["catalog-database", "catalog-table"], connectors).map_err(located)?;
+                Ok(Self::Iceberg(Box::new(inherited)))
+            }
+            JDBC => JdbcCatalog::read(options, rest, connectors).map(|catalog| Self::Jdbc(Box::new(catalog))).map_err(located),
             "delta-catalog" => {
                 let hint = "a metastore is not supported; give each table its 'table-path'";
                 options.choice("catalog-type", &["in-memory"]).map_err(|error| error.hint(hint))?;
@@ -40,15 +47,16 @@ impl CatalogType {
     }
 }
 
-fn iceberg(options: Options, connectors: &Connectors) -> Result<CatalogType> {
-    if let Some(key) = ["connector", "catalog-database", "catalog-table"].into_iter().find(|key| options.contains(key)) {
+/// The options that a catalog passes to its tables. `of_table` are those that name one table.
+pub(super) fn for_tables(options: Options, connector: &str, of_table: &[&str], connectors: &Connectors) -> Result<Options> {
+    if let Some(key) = ["connector"].iter().chain(of_table).find(|key| options.contains(key)) {
         return Err(options.invalid(key, "belongs to a table, not to a catalog").hint("remove the option"));
     }
-    connectors.require(ICEBERG)?;
-    let mut options = options.with("connector", ICEBERG);
+    connectors.require(connector)?;
+    let mut options = options.with("connector", connector);
     options.set_connectors(connectors);
     let unknown = unknown_options(&options).into_iter().next();
-    unknown.map_or_else(|| Ok(CatalogType::Iceberg(Box::new(options))), Err)
+    unknown.map_or(Ok(options), Err)
 }
 
 pub(super) fn default_database(options: &Options) -> Result<String> {

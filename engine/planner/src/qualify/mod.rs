@@ -8,6 +8,8 @@
 
 mod catalog_type;
 mod current_database;
+mod describe;
+mod jdbc;
 mod like;
 pub(crate) mod namespaces;
 mod references;

@@ -41,7 +41,7 @@ struct Database {
 pub(crate) struct Namespaces {
     catalogs: Vec<NamedCatalog>,
     current: Database,
-    /// The relations that were created outside the built-in database, and whether an Iceberg catalog stores each.
+    /// The relations that were created outside the built-in database, and whether its catalog stores each.
     declared: BTreeMap<String, bool>,
     mode: Mode,
     pub declarations: Declarations,
@@ -93,15 +93,24 @@ impl Namespaces {
         self.declared.keys().any(|table| super::is_short_for(name, table))
     }
 
-    /// The full name of a table of an Iceberg catalog as SQL, and the options that locate it.
+    /// The full name of a table that its catalog stores as SQL, and the options that locate it.
     pub(crate) fn locate(&mut self, name: &ObjectName) -> Result<(String, Options)> {
         let (database, table) = (self.database_of(name)?, names::last(name));
         let sql_name = self.sql_name(database, &table);
         match self.inherited_options(database, &table) {
             Some(options) => Ok((sql_name, options)),
-            None => Err(Diagnostic::new(Code::UnknownTable, format!("`{sql_name}` is not in an Iceberg catalog"))
+            None => Err(Diagnostic::new(Code::UnknownTable, format!("`{sql_name}` is not in an Iceberg or jdbc catalog"))
                 .hint("write catalog.database.table; for a Delta table, give its folder instead")),
         }
+    }
+
+    /// Like [`Self::locate`], if `name` is a jdbc catalog or one of its databases.
+    pub(super) fn locate_database(&self, name: &ObjectName) -> Option<(String, Options)> {
+        let path = parts(name);
+        let catalog = &self.catalogs[self.catalog(path.first()?).ok()?];
+        let (CatalogType::Jdbc(jdbc), [_] | [_, _]) = (&catalog.kind, &path[..]) else { return None };
+        let database = path.get(1).map_or(&catalog.databases[0], |database| &database.value);
+        Some((format!("{}.{}", quoted(&catalog.name), quoted(database)), jdbc.of_database(database)))
     }
 
     fn add_index(&mut self, mut index: CreateIndex) -> Result<()> {
@@ -161,7 +170,7 @@ impl Namespaces {
         let catalog = &mut self.catalogs[catalog];
         match catalog.find(name)? {
             None => catalog.add(name).map(drop),
-            Some(_) if statement.if_not_exists || catalog.is_iceberg() => Ok(()),
+            Some(_) if statement.if_not_exists || catalog.is_external() => Ok(()),
             Some(_) => Err(duplicate("database", name)),
         }
     }
@@ -186,7 +195,7 @@ impl Namespaces {
         let index = match catalog.find(name)? {
             Some(index) => index,
             // Planning does no I/O, so the catalog is not asked.
-            None if catalog.is_iceberg() => catalog.add(name)?,
+            None if catalog.is_external() => catalog.add(name)?,
             None => {
                 let message = format!("database `{}` does not exist in catalog `{}`", name.value, catalog.name);
                 let hint = format!("add CREATE DATABASE before this statement; available: {}", catalog.databases.join(", "));
@@ -233,13 +242,15 @@ impl Namespaces {
         let is_stored = declared.and_then(|at| self.declared.values().nth(at).copied());
         let sql_name = self.sql_name(database, &table);
         let arguments = match (&self.catalogs[database.catalog].kind, access, is_stored) {
-            (CatalogType::Iceberg(_), Access::Drop, None | Some(true)) => return Err(cannot_remove("drop", &sql_name)),
+            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_), Access::Drop, None | Some(true)) => {
+                return Err(cannot_remove("drop", &sql_name));
+            }
             (CatalogType::InMemory, ..) | (_, Access::Drop, _) | (_, _, Some(_)) => return Ok(()),
             (CatalogType::Iceberg(_), _, None) if table.contains('$') => {
                 let error = Diagnostic::new(Code::Unsupported, format!("metadata tables such as `{table}` are not supported"));
                 return Err(error.at(names::span(name)).hint("read them with another tool, such as pyiceberg"));
             }
-            (CatalogType::Iceberg(_), _, None) => format!("{} --job FILE", shell_word(&sql_name)),
+            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_), _, None) => format!("{} --job FILE", shell_word(&sql_name)),
             (CatalogType::Delta, _, None) => "FOLDER".to_owned(),
         };
         let hint = format!("add its CREATE TABLE before this statement; to print that, run: tiderace schema {arguments}");
@@ -272,17 +283,23 @@ impl Namespaces {
         Ok(())
     }
 
-    /// The options of a table in an Iceberg catalog.
+    /// The options of a table that its catalog stores.
     fn inherited_options(&self, database: Database, table: &str) -> Option<Options> {
-        let CatalogType::Iceberg(options) = &self.catalogs[database.catalog].kind else { return None };
-        let names = ["catalog-name", "catalog-database", "catalog-table"].into_iter().zip(self.path(database, table));
-        Some(names.fold(Options::default(), |all, (key, name)| all.with(key, name)).overridden_by(options))
+        let path = self.path(database, table);
+        match &self.catalogs[database.catalog].kind {
+            CatalogType::Iceberg(options) => {
+                let names = ["catalog-name", "catalog-database", "catalog-table"].into_iter().zip(path);
+                Some(names.fold(Options::default(), |all, (key, name)| all.with(key, name)).overridden_by(options))
+            }
+            CatalogType::Jdbc(jdbc) => Some(jdbc.of_table(path[1], table)),
+            CatalogType::InMemory | CatalogType::Delta => None,
+        }
     }
 }
 
 impl NamedCatalog {
-    fn is_iceberg(&self) -> bool {
-        matches!(self.kind, CatalogType::Iceberg(_))
+    fn is_external(&self) -> bool {
+        matches!(self.kind, CatalogType::Iceberg(_) | CatalogType::Jdbc(_))
     }
 
     fn find(&self, database: &Ident) -> Result<Option<usize>> {
@@ -343,6 +360,6 @@ fn too_many_parts() -> Diagnostic {
 
 /// In Flink these statements delete the table's rows. Forgetting only its declaration would silently keep them.
 fn cannot_remove(verb: &str, table: &str) -> Diagnostic {
-    Diagnostic::new(Code::Unsupported, format!("cannot {verb} `{table}`: a job never deletes a table of an Iceberg catalog"))
+    Diagnostic::new(Code::Unsupported, format!("cannot {verb} `{table}`: a job never deletes a table that a catalog stores"))
         .hint("use a plain CREATE TABLE, which keeps the rows of an existing table")
 }

@@ -13,7 +13,7 @@ mod refusals;
 mod sink;
 mod source;
 mod stamps;
-mod url;
+pub mod url;
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::jdbc::{self, DRIVERS, FENCING};

@@ -1,0 +1,175 @@
+//! Lists tables with their columns, for `tiderace schema`.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::types::{TIME_DIGITS_MAX, timestamp, timestamp_ltz, with_time_digits};
+use tiderace_connect::connect::{ListedTable, Options, TableDescription, jdbc};
+
+use crate::connection::{Connection, identifier, literal, parsed};
+use crate::fault::{PgResult, Stop};
+use crate::server::Server;
+
+/// The most columns of all tables together.
+const COLUMNS_MAX: usize = 1_000_000;
+/// The most dimensions that the server allows.
+const DIMENSIONS_MAX: usize = 6;
+
+/// The tables of a whole database: those that the user may use, without the server's, those of extensions and our own.
+const ALL_TABLES: &str = "relkind IN ('r', 'p') AND NOT relispartition AND nspname !~ '^(pg_|information_schema$)' \
+    AND relname NOT IN ('tiderace_commits', 'tiderace_fences', 'tiderace_writes') \
+    AND has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT, INSERT') \
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')";
+
+/// Its fields are the columns of [`query`].
+type Row = [String; 11];
+
+pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
+    if let Some(list) = jdbc::for_mysql(options)?.and_then(|mysql| mysql.lister()) {
+        return list(options);
+    }
+    let condition = options.text("table-name").map(|name| format!("c.oid = {}::regclass", literal(name)));
+    with_connection(&crate::jdbc::url::server(options)?, |connection| {
+        tables(connection, condition.as_deref().unwrap_or(ALL_TABLES), false)
+    })
+}
+
+pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
+    let (server, table) = (Server::of_capture(options)?, options.text("table-name"));
+    let found = with_connection(&server, |connection| {
+        let schemas = match options.text("schema-name") {
+            Some(name) => crate::catalog::named(connection, "nspname", name, "pg_namespace WHERE true")?,
+            None => "true".to_owned(),
+        };
+        let Some(table) = table else { return tables(connection, &format!("{schemas} AND {ALL_TABLES}"), true) };
+        // A partition is listed only by its own name.
+        let exact = format!("{schemas} AND relkind IN ('r', 'p') AND relname = {}", literal(table));
+        match tables(connection, &exact, true)? {
+            none if none.is_empty() => tables(
+                connection,
+                &format!("{schemas} AND {ALL_TABLES} AND relname ~ {}", literal(&format!("^(?:{table})$"))),
+                true,
+            ),
+            found => Ok(found),
+        }
+    })?;
+    match table {
+        Some(table) if found.is_empty() => {
+            Err(Diagnostic::new(Code::DatabaseRefused, format!("{server} has no table named {table}"))
+                .hint("'schema-name' and 'table-name' are case-sensitive names or regular expressions"))
+        }
+        _ => Ok(found),
+    }
+}
+
+fn with_connection<T>(server: &Server, work: impl FnOnce(&mut Connection) -> PgResult<T>) -> Result<T> {
+    let never: Stop = Arc::new(|| false);
+    let done = Connection::open(server, &never).and_then(|mut connection| {
+        // A pooler keeps the search path only within a transaction.
+        connection.execute(&format!("BEGIN READ ONLY; {}", server.set_search_path()))?;
+        work(&mut connection)
+    });
+    done.map_err(|fault| fault.diagnose(server, Code::SourceUnavailable))
+}
+
+/// Domains and arrays are resolved to a base type, which has a name only if it is built in.
+fn query(condition: &str) -> String {
+    format!(
+        "WITH RECURSIVE chosen AS MATERIALIZED ( \
+           SELECT c.oid, nspname, relname, pg_table_is_visible(c.oid) AS is_visible, relreplident = 'f' AND (relkind <> 'p' OR \
+             NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) JOIN pg_class p ON p.oid = relid WHERE isleaf AND p.relreplident <> 'f') \
+           ) AS logs_old_rows FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {condition}), \
+         types(rel, number, kind, modifier, dimensions) AS ( \
+           SELECT attrelid, attnum, atttypid, atttypmod, 0 FROM pg_attribute JOIN chosen ON chosen.oid = attrelid \
+             WHERE attnum > 0 AND NOT attisdropped \
+           UNION ALL SELECT rel, number, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
+             greatest(modifier, typtypmod), dimensions + (typtype <> 'd')::int \
+             FROM types JOIN pg_type t ON t.oid = kind WHERE {is_wrapper}) \
+         SELECT nspname, relname, is_visible, logs_old_rows, attname, \
+           CASE WHEN typnamespace = 'pg_catalog'::regnamespace THEN typname END, modifier, \
+           CASE WHEN dimensions > 0 THEN greatest(dimensions, attndims) ELSE 0 END, attnotnull, attgenerated, \
+           (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = rel AND contype = 'p' AND NOT condeferrable) \
+         FROM types JOIN pg_type t ON t.oid = kind AND NOT {is_wrapper} JOIN chosen ON chosen.oid = rel \
+           JOIN pg_attribute ON attrelid = rel AND attnum = number \
+         ORDER BY nspname, relname, attnum LIMIT {COLUMNS_MAX} + 1",
+        is_wrapper = "(typtype = 'd' OR typinput = 'array_in'::regproc)"
+    )
+}
+
+/// `condition` selects from `pg_class c` and `pg_namespace n`.
+fn tables(connection: &mut Connection, condition: &str, is_capture: bool) -> PgResult<Vec<ListedTable>> {
+    let rows: Vec<Row> = connection.rows(&query(condition))?;
+    if rows.len() > COLUMNS_MAX {
+        let error = Diagnostic::new(Code::InvalidArgument, format!("the tables have more than {COLUMNS_MAX} columns"));
+        return Err(error.hint("name the table that you need").into());
+    }
+    rows.chunk_by(|one, next| one[..2] == next[..2]).map(|columns| table(columns, is_capture)).collect()
+}
+
+fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
+    let (mut fields, mut key, mut generated) = (Vec::new(), Vec::new(), Vec::new());
+    for [.., name, kind, modifier, dimensions, not_null, is_generated, place] in columns {
+        key.extend(place.parse::<usize>().ok().map(|place| (place, name.clone())));
+        generated.extend((!is_generated.is_empty()).then(|| name.clone()));
+        if is_generated.is_empty() || !is_capture {
+            fields.push(field(name, kind, parsed(modifier)?, parsed(dimensions)?).with_nullable(not_null != "t"));
+        }
+    }
+    key.sort();
+    let [schema, name, is_visible, logs_old_rows, ..] = &columns[0];
+    let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(Schema::new(fields))));
+    table.namespace = (is_visible != "t").then(|| schema.clone());
+    let description = &mut table.description;
+    description.primary_key = key.into_iter().map(|(_, name)| name).collect();
+    if is_capture {
+        description.unsupported = generated;
+        table.options = vec![("schema-name".to_owned(), schema.clone()), ("table-name".to_owned(), name.clone())];
+        if description.primary_key.is_empty() {
+            description.notes.push("a snapshot needs a primary key that is not deferrable; add one".to_owned());
+        } else if logs_old_rows != "t" {
+            table.options.push(("changelog-mode".to_owned(), "upsert".to_owned()));
+        }
+    } else {
+        description
+            .notes
+            .extend(generated.iter().map(|name| format!("column '{name}' is generated; remove it to write the table")));
+        let parts = Vec::from_iter(table.namespace.iter().chain([name]).map(|part| quoted(part)));
+        table.options = vec![("table-name".to_owned(), parts.join("."))];
+    }
+    Ok(table)
+}
+
+/// The server takes keywords in a `regclass` without quotes.
+fn quoted(name: &str) -> String {
+    if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) { name.to_owned() } else { identifier(name) }
+}
+
+/// STRING holds the values of any type as their text.
+fn field(name: &str, kind: &str, modifier: i32, dimensions: usize) -> Field {
+    let mut data_type = match kind {
+        "bool" => DataType::Boolean,
+        "int2" => DataType::Int16,
+        "int4" => DataType::Int32,
+        "int8" | "oid" => DataType::Int64,
+        "float4" => DataType::Float32,
+        "float8" => DataType::Float64,
+        // A negative scale has the high bits of its 11 set.
+        "numeric" => match ((modifier - 4) >> 16, (modifier - 4) & 0x7FF) {
+            (precision @ 1..=38, scale) if scale <= precision => DataType::Decimal128(precision as u8, scale as i8),
+            _ => DataType::Utf8View,
+        },
+        "bytea" => DataType::BinaryView,
+        "date" => DataType::Date32,
+        "time" => DataType::Time64(TimeUnit::Microsecond),
+        "timestamp" => timestamp(),
+        "timestamptz" => timestamp_ltz(),
+        _ => DataType::Utf8View,
+    };
+    for _ in 0..dimensions.min(DIMENSIONS_MAX) {
+        data_type = DataType::new_list(data_type, true);
+    }
+    let has_digits = matches!(data_type, DataType::Time64(_) | DataType::Timestamp(..));
+    let field = Field::new(name, data_type, true);
+    if has_digits { with_time_digits(field, u8::try_from(modifier).unwrap_or(TIME_DIGITS_MAX)) } else { field }
+}
