@@ -1,0 +1,189 @@
+//! `tiderace verify`: compares a job's keyed targets with its result. `docs/design/verify.md` has the reasons.
+//!
+//! ```text
+//! job ─▶ tables ─┬─ expected: recomputed, or from a checkpoint ─┬─▶ digest ─▶ sorter ─▶ compare ─▶ rounds ─▶ report
+//!                └─ target: read as a source ───────────────────┘
+//! ```
+
+mod columns;
+mod compare;
+mod digest;
+mod expected;
+mod job;
+mod metrics;
+mod report;
+mod rounds;
+mod session;
+mod sorter;
+mod sources;
+mod tables;
+mod target;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use tiderace_crds::MemorySize;
+use tiderace_engine::error::{Diagnostic, Diagnostics};
+use tiderace_engine::runtime::remote::is_remote;
+use tiderace_engine::runtime::savepoint::SavepointSource;
+
+use self::job::VerifiedJob;
+use self::metrics::Metrics;
+use self::report::{Status, TableReport};
+use self::session::Session;
+use crate::cli::args::{self, JobArgs};
+use crate::cli::exit::Exit;
+use crate::output::console::Console;
+use crate::output::progress::duration;
+use crate::output::report::Located;
+
+/// How often repaired tables are verified before the repair counts as failed.
+const REPAIR_CHECKS_MAX: usize = 10;
+
+pub(crate) const HELP: &str = "\
+Examples:
+  tiderace verify mirror.sql                                    all targets with a primary key
+  tiderace verify mirror.sql orders --repair                    one target; resynchronize it if it differs
+  tiderace verify totals.sql --checkpoint-dir checkpoints       a job that reads Kafka
+  tiderace verify mirror.yaml --every 1h --metrics-port 9464
+
+The job may be running. Without --repair, nothing is changed.
+
+Exit codes: 0 no differences, 1 differences or an invalid job, 3 a table could not be compared.";
+
+/// `tiderace verify`.
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    job: JobArgs,
+
+    /// Tables that the job writes [default: all that can be compared]
+    tables: Vec<String>,
+
+    /// The job's checkpoints, in DIR or s3://bucket/prefix [default: 'checkpoint.directory']
+    #[arg(long, value_name = "DIR", value_parser = args::directory(true))]
+    checkpoint_dir: Option<PathBuf>,
+
+    /// Memory limit; the rest goes to $TMPDIR [default: 1Gi, or half of the available memory if that is less]
+    #[arg(long, value_name = "SIZE", value_parser = args::memory)]
+    memory: Option<MemorySize>,
+
+    /// Time for the job to commit before differing keys are checked again [default: 'checkpoint.interval', at least 1 s]
+    #[arg(long, value_name = "DURATION", value_parser = args::duration)]
+    wait: Option<Duration>,
+
+    /// Maximum number of keys to print for each table
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(..=10_000))]
+    keys: u16,
+
+    /// Ask the job to resynchronize the tables that differ, and verify them again
+    #[arg(long)]
+    repair: bool,
+
+    /// Repeat the verification at this interval, until you press Ctrl-C
+    #[arg(long, value_name = "DURATION", value_parser = args::duration)]
+    every: Option<Duration>,
+
+    /// With --every: serve Prometheus metrics on this port
+    #[arg(long, value_name = "PORT", requires = "every")]
+    metrics_port: Option<u16>,
+
+    /// Address for --metrics-port [default: all IPv6 and IPv4 addresses]
+    #[arg(long, value_name = "ADDRESS", requires = "metrics_port")]
+    listen_address: Option<IpAddr>,
+}
+
+pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
+    let file = match console.read(&arguments.job) {
+        Ok(file) => file,
+        Err(exit) => return exit,
+    };
+    let started = Session::start(console, &file, arguments).and_then(|session| {
+        let metrics = arguments.metrics_port.map(|port| Metrics::serve(arguments.listen_address, port)).transpose()?;
+        Ok((session, metrics))
+    });
+    let (session, metrics) = match started {
+        Ok(started) => started,
+        Err(error) => return console.refuse_alone(error),
+    };
+    let mut is_first = true;
+    loop {
+        let began = Instant::now();
+        let job = VerifiedJob::open(&session);
+        let is_refused = job.is_err();
+        let reports = job.and_then(|job| verify(&session, &job));
+        if let Some(signal) = session.signal() {
+            return Exit::Interrupted(signal);
+        }
+        metrics.iter().for_each(|metrics| metrics.record(reports.as_deref().ok(), began.elapsed()));
+        let exit = match reports {
+            Ok(reports) => exit_of(&reports),
+            Err(errors) => {
+                let errors =
+                    Diagnostics(errors.0.into_iter().map(|error| session.given.secrets.redact_diagnostic(error)).collect());
+                let exit = console.refuse(&Located::in_sql(&errors, &file), &errors);
+                if is_refused { exit } else { Exit::Failed }
+            }
+        };
+        // A schedule outlasts outages, but doesn't begin with a job that is invalid.
+        let is_invalid = std::mem::take(&mut is_first) && is_refused && exit == Exit::UserError;
+        let Some(every) = arguments.every.filter(|_| !is_invalid) else { return exit };
+        let rest = every.saturating_sub(began.elapsed());
+        session.say(&format!("the next verification begins in {}", duration(rest)));
+        if let (Err(_), Some(signal)) = (session.sleep(rest), session.signal()) {
+            return Exit::Interrupted(signal);
+        }
+    }
+}
+
+/// Prints and returns the reports. Those of repaired tables are from after the repair.
+fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableReport>, Diagnostics> {
+    let mut reports = rounds::compare(session, job, &Vec::from_iter(0..job.tables.len()))?;
+    reports.extend(job.skipped.iter().cloned());
+    report::print(session, &reports);
+    let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
+    if !session.arguments.repair || differing.is_empty() || !request_repair(session, job, &differing)? {
+        return Ok(reports);
+    }
+    let repaired = differing.clone();
+    for _ in 0..REPAIR_CHECKS_MAX {
+        session.say(&format!("waiting {} for the job to commit the repair", duration(job.wait)));
+        session.sleep(job.wait)?;
+        for (at, report) in differing.iter().zip(rounds::compare(session, job, &differing)?) {
+            reports[*at] = report;
+        }
+        differing.retain(|at| reports[*at].status() != Status::Equal);
+        if differing.is_empty() {
+            break;
+        }
+    }
+    session.say(if differing.is_empty() { "repaired" } else { "the repair has not taken effect yet; see the job's log" });
+    report::print(session, &Vec::from_iter(repaired.iter().map(|at| reports[*at].clone())));
+    Ok(reports)
+}
+
+/// Returns whether a running job got the request.
+fn request_repair(session: &Session<'_>, job: &VerifiedJob<'_>, differing: &[usize]) -> Result<bool, Diagnostic> {
+    let mut names = Vec::from_iter(differing.iter().flat_map(|at| job.tables[*at].resynchronized.iter().cloned()));
+    names.sort();
+    names.dedup();
+    let Some(directory) = job.checkpoints.as_deref().filter(|location| !is_remote(location)) else {
+        session.say("cannot repair from here, as the job has no local checkpoint directory; in a cluster, run:");
+        session.say(&format!("kubectl tiderace resync {} {}", session.file.name, names.join(" ")));
+        return Ok(false);
+    };
+    let console = session.console;
+    crate::resync::request(console, directory, &names)?;
+    Ok(SavepointSource::open(directory, &|text| console.info(text))?.is_running())
+}
+
+fn exit_of(reports: &[TableReport]) -> Exit {
+    let has = |status: Status| reports.iter().any(|report| report.status() == status);
+    match (has(Status::Different), has(Status::Failed)) {
+        (true, _) => Exit::UserError,
+        (_, true) => Exit::Failed,
+        _ => Exit::Success,
+    }
+}

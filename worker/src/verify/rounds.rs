@@ -1,0 +1,217 @@
+//! Compares tables again and again, until each key that differed is right, keeps changing, or has stayed wrong for long enough.
+
+use std::cmp::Reverse;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex};
+
+use tiderace_engine::error::{Diagnostics, Result};
+use tiderace_engine::sync::lock;
+
+use super::compare::{self, Scope, Suspect, Suspects, Totals};
+use super::digest::Collector;
+use super::expected;
+use super::job::VerifiedJob;
+use super::report::{Difference, TableReport};
+use super::session::Session;
+use super::sorter::Sorter;
+use super::target::Target;
+use crate::output::progress::{counted, duration};
+
+/// For how many rounds a key must stay the same. A key that flips between two values does so by chance in one round of four,
+/// so tables that change need more.
+const STABLE_ROUNDS_AT_REST: u64 = 3;
+const STABLE_ROUNDS_UNDER_LOAD: u64 = 8;
+const ROUNDS_MAX: u64 = 50;
+/// The values of this many more keys are kept than are shown, as some may change in the last round.
+const SPARE_KEYS: usize = 16;
+/// Progress is checked once for this many records.
+const TICK_RECORDS: u64 = 1 << 16;
+
+/// Decides when to stop. It covers all tables, as a job's backlog may show in only some of them.
+#[derive(Debug, Default)]
+struct Patience {
+    rounds: u64,
+    /// Rounds since the job last caught up on a suspect.
+    calm_rounds: u64,
+    has_load: bool,
+    previous: Vec<Totals>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    Round,
+    Report,
+    GiveUp,
+}
+
+impl Patience {
+    fn stable_rounds(&self) -> u64 {
+        if self.has_load { STABLE_ROUNDS_UNDER_LOAD } else { STABLE_ROUNDS_AT_REST }
+    }
+
+    fn may_end_next(&self) -> bool {
+        self.calm_rounds + 1 >= self.stable_rounds()
+    }
+
+    fn after(&mut self, totals: &[Totals], scopes: &[Scope]) -> Next {
+        let read = || totals.iter().zip(scopes).enumerate().filter(|(_, (_, scope))| **scope != Scope::None);
+        let sum = |count: fn(&Totals) -> u64| read().map(|(_, (totals, _))| count(totals)).sum::<u64>();
+        self.rounds += 1;
+        self.has_load |= read().any(|(at, (now, _))| self.previous.get(at).is_some_and(|before| before.sums != now.sums));
+        self.calm_rounds = if self.rounds == 1 || sum(|totals| totals.caught_up) > 0 { 0 } else { self.calm_rounds + 1 };
+        self.previous = totals.to_vec();
+        let are_all_changing = self.rounds > STABLE_ROUNDS_AT_REST && self.calm_rounds > 0 && sum(|totals| totals.unchanged) == 0;
+        if sum(|totals| totals.suspects) == 0 || are_all_changing || self.calm_rounds >= self.stable_rounds() {
+            Next::Report
+        } else if self.rounds == ROUNDS_MAX {
+            Next::GiveUp
+        } else {
+            Next::Round
+        }
+    }
+}
+
+/// Returns a report for each of `chosen`, which are indexes of the job's tables.
+pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[usize]) -> Result<Vec<TableReport>, Diagnostics> {
+    let (mut reports, mut targets) = (Vec::new(), Vec::new());
+    for table in chosen.iter().map(|at| &job.tables[*at]) {
+        session.tick(|| format!("looking up the columns of `{}`", table.name))?;
+        let mut report = TableReport::new(&table.name);
+        let target = Target::open(table).map_err(|error| report.fail(session, error)).ok();
+        report.notes.extend(target.iter().flat_map(Target::notes));
+        reports.push(report);
+        targets.push(target);
+    }
+    let (mut patience, mut suspects) = (Patience::default(), None::<Suspects>);
+    let mut wanted: Vec<Vec<Suspect>> = vec![Vec::new(); chosen.len()];
+    loop {
+        let sorter = Arc::new(Mutex::new(Sorter::new(session.sorter_bytes())));
+        let open = targets.iter().enumerate().filter_map(|(at, target)| Some((at, target.as_ref()?)));
+        let open = Vec::from_iter(open.map(|(at, target)| (target, collector(at, target, &sorter, &wanted[at]))));
+        expected::read(session, job, &Vec::from_iter(open.iter().map(|(target, collector)| (target.table, collector))))?;
+        let mut scopes = vec![Scope::None; chosen.len()];
+        for (target, collector) in &open {
+            match target.read(session, collector) {
+                Ok(()) => scopes[collector.table] = target.table.scope,
+                Err(error) => reports[collector.table].fail(session, error),
+            }
+            session.check_signal()?;
+        }
+        let (earlier, mut records) = (suspects.as_mut().map(Suspects::read_all).transpose()?, 0_u64);
+        let (found, totals) = compare::compare(&mut lock(&sorter), &scopes, earlier, || {
+            records += 1;
+            if records.is_multiple_of(TICK_RECORDS) {
+                session.tick(|| format!("compared {}", counted(records, "row")))
+            } else {
+                Ok(())
+            }
+        })?;
+        let (found, next) = (suspects.insert(found), patience.after(&totals, &scopes));
+        for (_, Collector { table, .. }) in &open {
+            reports[*table].rows = totals[*table].rows;
+        }
+        if next != Next::Round {
+            let stable_rounds = if next == Next::Report { patience.stable_rounds() } else { u64::MAX };
+            conclude(found, stable_rounds, &open, &mut reports, usize::from(session.arguments.keys))?;
+            for report in reports.iter_mut().filter(|report| next == Next::GiveUp && report.changing > 0) {
+                report.failure =
+                    Some(format!("the job was still catching up after {ROUNDS_MAX} rounds; verify it later, or raise --wait"));
+            }
+            return Ok(reports);
+        }
+        drop(open);
+        targets.iter_mut().zip(&totals).filter(|(_, totals)| totals.suspects == 0).for_each(|(target, _)| *target = None);
+        let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
+        wanted = most_stable(found, chosen.len(), count)?;
+        // An irregular wait keeps the rounds out of step with writers that have a period.
+        let wait = job.wait.mul_f64(1.0 + f64::from(RandomState::new().hash_one(0) as u8) / 1024.0);
+        let keys = counted(totals.iter().map(|totals| totals.suspects).sum(), "key");
+        session.say(&format!(
+            "round {}: {keys} to check again; waiting {} for the job to commit",
+            patience.rounds,
+            duration(wait)
+        ));
+        session.sleep(wait)?;
+    }
+}
+
+fn collector(table: usize, target: &Target<'_>, sorter: &Arc<Mutex<Sorter>>, wanted: &[Suspect]) -> Collector {
+    let mut rows = Vec::from_iter(wanted.iter().flat_map(|suspect| [suspect.expected.row, suspect.found.row]));
+    rows.sort_unstable();
+    let (columns, key) = (target.columns.clone(), target.key.clone());
+    Collector { table, columns, key, sorter: sorter.clone(), wanted: rows.into(), kept: Arc::default() }
+}
+
+/// For each table, the `count` suspects that are most likely to be reported.
+fn most_stable(suspects: &mut Suspects, tables: usize, count: usize) -> Result<Vec<Vec<Suspect>>> {
+    let (mut all, mut records) = (vec![Vec::new(); tables], suspects.read_all()?);
+    let shorten = |best: &mut Vec<Suspect>| {
+        best.sort_by_key(|suspect| Reverse(suspect.stable_rounds));
+        best.truncate(count);
+    };
+    while count > 0
+        && let Some(suspect) = Suspect::read(&mut records)?
+    {
+        let best = &mut all[suspect.table];
+        best.push(suspect);
+        if best.len() == 2 * count {
+            shorten(best);
+        }
+    }
+    all.iter_mut().for_each(shorten);
+    Ok(all)
+}
+
+/// Counts the suspects of the last round, and describes up to `keys_max` of each table.
+fn conclude(
+    suspects: &mut Suspects,
+    stable_rounds: u64,
+    open: &[(&Target<'_>, Collector)],
+    reports: &mut [TableReport],
+    keys_max: usize,
+) -> Result<()> {
+    let mut records = suspects.read_all()?;
+    while let Some(suspect) = Suspect::read(&mut records)? {
+        let report = &mut reports[suspect.table];
+        if suspect.stable_rounds < stable_rounds {
+            report.changing += 1;
+            continue;
+        }
+        report.counts[suspect.kind() as usize] += 1;
+        if report.shown.len() < keys_max
+            && let Ok(at) = open.binary_search_by_key(&suspect.table, |(_, collector)| collector.table)
+        {
+            report.shown.extend(Difference::describe(&suspect, &open[at].1));
+        }
+    }
+    reports.iter_mut().for_each(|report| report.shown.sort());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The number of rounds for one table, and how they end. `totals` gets the round, from 1.
+    fn rounds(totals: impl Fn(u64) -> Totals) -> (u64, Next) {
+        let mut patience = Patience::default();
+        loop {
+            match patience.after(&[totals(patience.rounds + 1)], &[Scope::All]) {
+                Next::Round => {}
+                end => return (patience.rounds, end),
+            }
+        }
+    }
+
+    #[test]
+    fn load_and_a_backlog_prolong_the_rounds() {
+        let wrong = Totals { suspects: 1, unchanged: 1, ..Totals::default() };
+        let loaded = |round| Totals { sums: [round, 0], ..wrong };
+        assert_eq!(rounds(|_| Totals::default()), (1, Next::Report));
+        assert_eq!(rounds(|_| wrong), (4, Next::Report));
+        assert_eq!(rounds(loaded), (9, Next::Report));
+        assert_eq!(rounds(|round| Totals { unchanged: 0, ..loaded(round) }), (4, Next::Report));
+        assert_eq!(rounds(|round| Totals { caught_up: u64::from(round <= 20), ..loaded(round) }), (28, Next::Report));
+        assert_eq!(rounds(|round| Totals { caught_up: 1, ..loaded(round) }), (ROUNDS_MAX, Next::GiveUp));
+    }
+}

@@ -1,0 +1,62 @@
+//! Which sources can tell the rows that the job has from them, and with which options they read those once.
+
+use arrow::datatypes::SchemaRef;
+use tiderace_engine::connect::{Options, SourceRef, UNCHANGED};
+
+use super::job::Declaration;
+
+const STARTUP_MODE: &str = "scan.startup.mode";
+/// The options by which a lake source follows commits, and those by which it leaves some out.
+pub(super) const LAKE_STREAMING: &[&str] =
+    &["streaming", "monitor-interval", "starting-strategy", "mode", "updateCheckIntervalMillis", "scan.changelog"];
+pub(super) const LAKE_SKIPPING: &[&str] = &[
+    "startingVersion",
+    "startingTimestamp",
+    "start-snapshot-id",
+    "start-snapshot-timestamp",
+    "ignoreDeletes",
+    "skipChangeCommits",
+    "streaming-skip-delete-snapshots",
+    "streaming-skip-overwrite-snapshots",
+];
+
+pub(super) fn is_capture(table: &Declaration) -> bool {
+    table.connector_name().ends_with("-cdc")
+}
+
+/// Whether it is told to start within a log, so that the target may have rows from before.
+pub(super) fn starts_midstream(table: &Declaration) -> bool {
+    let complete: &[&str] = if is_capture(table) { &["initial", "snapshot"] } else { &["earliest-offset", "group-offsets"] };
+    !is_one_of(&table.options, STARTUP_MODE, complete)
+}
+
+/// Also true if the option isn't set.
+fn is_one_of(options: &Options, key: &str, values: &[&str]) -> bool {
+    options.text(key).is_none_or(|value| values.iter().any(|known| known.eq_ignore_ascii_case(value)))
+}
+
+/// How the current rows of `source` are read: by the source itself (`None`), or by another one. The error says why they can't be.
+pub(super) fn read_once(table: &Declaration, source: &SourceRef) -> Result<Option<Declaration>, String> {
+    let (name, options, is_bounded) = (&table.name, table.options.clone(), source.capabilities().is_bounded);
+    let skips_commits = || {
+        LAKE_SKIPPING.iter().any(|key| !is_one_of(&options, key, &["false"]))
+            || !is_one_of(&options, "starting-strategy", &["TABLE_SCAN_THEN_INCREMENTAL"])
+    };
+    let options = match table.connector_name() {
+        _ if is_capture(table) && starts_midstream(table) => return Err(format!("`{name}` starts without a snapshot")),
+        _ if is_capture(table) => match table.metadata.iter().find(|(_, key)| !key.ends_with("_name")) {
+            Some((_, key)) => return Err(format!("a snapshot of `{name}` lacks the metadata '{key}'")),
+            None => options.with(STARTUP_MODE, "snapshot"),
+        },
+        "filesystem" | "jdbc" | "delta" | "iceberg" if is_bounded => return Ok(None),
+        "delta" | "iceberg" if !skips_commits() => options.without(LAKE_STREAMING),
+        connector => return Err(format!("`{name}` ({connector}) may no longer have the rows that the job has read")),
+    };
+    Ok(Some(with_schema(Declaration { options, ..table.clone() }, source.planned().schema())))
+}
+
+/// The planner may have added a hidden column.
+fn with_schema(mut table: Declaration, schema: SchemaRef) -> Declaration {
+    table.metadata.extend((table.schema.fields().len()..schema.fields().len()).map(|at| (at, UNCHANGED.to_owned())));
+    Declaration { schema, ..table }
+}

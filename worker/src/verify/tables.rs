@@ -1,0 +1,167 @@
+//! Which of a job's targets can be compared, and where the rows come from that each should have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use arrow::datatypes::SchemaRef;
+use tiderace_engine::connect::SourceRef;
+use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::plan::JobPlan;
+use tiderace_engine::runtime::graph::{Graph, Role};
+
+use super::columns::Store;
+use super::compare::Scope;
+use super::job::{Declaration, Planned};
+use super::report::TableReport;
+use super::sources;
+
+/// The options that name a target's server.
+const ADDRESSES: [&str; 4] = ["url", "properties.bootstrap.servers", "uri", "warehouse"];
+
+/// A target that can be compared.
+pub(super) struct Table {
+    pub name: String,
+    pub declaration: Declaration,
+    pub store: Store,
+    /// The columns that the job writes.
+    pub written: SchemaRef,
+    /// Otherwise its rows are listed by a checkpoint.
+    pub is_recomputed: bool,
+    pub scope: Scope,
+    /// The tables whose resynchronization repairs it.
+    pub resynchronized: Vec<String>,
+}
+
+/// The sink nodes of each table.
+pub(super) fn sink_nodes(graph: &Graph) -> BTreeMap<&str, Vec<usize>> {
+    let mut tables = BTreeMap::<_, Vec<_>>::new();
+    for (at, node) in graph.nodes.iter().enumerate().filter(|(_, node)| matches!(node.role, Role::Sink(_))) {
+        tables.entry(node.name.strip_suffix(&format!("#{at}")).unwrap_or(&node.name)).or_default().push(at);
+    }
+    tables
+}
+
+/// `nodes`, and all that they read.
+pub(super) fn upstream(graph: &Graph, nodes: &[usize]) -> BTreeSet<usize> {
+    let (mut open, mut seen) = (nodes.to_vec(), BTreeSet::new());
+    while let Some(at) = open.pop() {
+        if seen.insert(at) {
+            open.extend(graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
+        }
+    }
+    seen
+}
+
+/// The sink nodes of `table` in the plan of a checkpoint, or why that doesn't list its rows.
+pub(super) fn listed_nodes(stored: &JobPlan, nodes: Option<&Vec<usize>>, written: &SchemaRef) -> Result<Vec<usize>, String> {
+    let nodes = nodes.ok_or("the job of the checkpoint does not write it")?;
+    let columns = |schema: &SchemaRef| Vec::from_iter(schema.fields().iter().map(|f| (f.name().clone(), f.data_type().clone())));
+    if nodes.iter().any(|at| columns(&stored.graph.nodes[*at].schema) != columns(written)) {
+        return Err("the job of the checkpoint writes other columns".to_owned());
+    }
+    nodes.iter().find_map(|at| stored.listing_obstacle(*at)).map_or_else(|| Ok(nodes.clone()), Err)
+}
+
+/// The tables to compare, and those that are skipped. `stored` is the plan of the job's checkpoint. Without `names`, all are
+/// candidates.
+pub(super) fn choose(
+    planned: &Planned,
+    stored: Option<&JobPlan>,
+    names: &[String],
+) -> Result<(Vec<Table>, Vec<TableReport>), Diagnostics> {
+    let mut sinks = sink_nodes(&planned.plan.graph);
+    sinks.retain(|name, _| planned.sink(name).is_some());
+    let place = |name: &str, nodes: &[usize]| {
+        let Role::Sink(spec) = &planned.plan.graph.nodes[nodes[0]].role else { return None };
+        let options = &planned.sink(name)?.options;
+        Some((spec.sink.planned().target()?, ADDRESSES.map(|key| options.text(key))))
+    };
+    let mut writers = BTreeMap::<_, Vec<&str>>::new();
+    for (name, nodes) in &sinks {
+        place(name, nodes).into_iter().for_each(|place| writers.entry(place).or_default().push(name));
+    }
+    let chosen = names.iter().map(|name| find(&sinks, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let stored = stored.map(|plan| (plan, sink_nodes(&plan.graph)));
+    let (mut tables, mut skipped, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, nodes) in sinks.iter().filter(|(name, _)| chosen.is_empty() || chosen.contains(*name)) {
+        let other = place(name, nodes).and_then(|place| writers[&place].iter().find(|other| *other != name).copied());
+        let found = match other {
+            Some(other) => Err(format!("`{other}` writes to the same target")),
+            None => table(planned, name, nodes, stored.as_ref().map(|(plan, sinks)| (*plan, sinks.get(name)))),
+        };
+        match found {
+            Ok(table) => tables.push(table),
+            Err(reason) => {
+                let error = Diagnostic::new(Code::Unsupported, format!("cannot verify `{name}`, because {reason}"));
+                errors.push(error.hint("the guide \"Verifying a target\" lists what can be verified"));
+                skipped.push(TableReport { failure: Some(reason), is_skipped: true, ..TableReport::new(name) });
+            }
+        }
+    }
+    if sinks.is_empty() {
+        errors.push(Diagnostic::new(Code::NothingToRun, "the job writes no table").hint("name a job with an INSERT INTO"));
+    }
+    if !errors.is_empty() && (tables.is_empty() || !names.is_empty()) { Err(Diagnostics(errors)) } else { Ok((tables, skipped)) }
+}
+
+fn find<'s>(sinks: &BTreeMap<&'s str, Vec<usize>>, name: &str) -> Result<&'s str, Diagnostic> {
+    let exact = sinks.keys().find(|known| **known == name);
+    exact.or_else(|| sinks.keys().find(|known| known.eq_ignore_ascii_case(name))).copied().ok_or_else(|| {
+        Diagnostic::new(Code::UnknownTable, format!("the job writes no table `{name}`"))
+            .hint(format!("it writes: {}", Vec::from_iter(sinks.keys().copied()).join(", ")))
+    })
+}
+
+/// The error is a clause that can follow "because".
+fn table(
+    planned: &Planned,
+    name: &str,
+    nodes: &[usize],
+    stored: Option<(&JobPlan, Option<&Vec<usize>>)>,
+) -> Result<Table, String> {
+    let (plan, declaration) = (&planned.plan, planned.sink(name).ok_or("it is not declared")?);
+    let store = match declaration.connector_name() {
+        "jdbc" if declaration.options.text("url").is_some_and(|url| url.trim().starts_with("jdbc:mysql:")) => Store::MySql,
+        "jdbc" => Store::Postgres,
+        "delta" | "iceberg" => Store::Lake,
+        "upsert-kafka" => Store::Topic,
+        connector => return Err(format!("connector '{connector}' cannot be read by key")),
+    };
+    let keeps_last_row = matches!(&plan.graph.nodes[nodes[0]].role, Role::Sink(spec) if spec.sink.capabilities().stores_by_key);
+    if declaration.primary_key.is_empty() || !keeps_last_row {
+        return Err("it has no primary key by which rows are replaced".to_owned());
+    }
+    let written = plan.graph.nodes[nodes[0]].schema.clone();
+    let names = |at: usize| plan.graph.nodes[at].schema.fields().iter().map(|field| (field.name(), field.metadata()));
+    if nodes.iter().any(|at| plan.result_nodes(*at).is_none() || names(*at).ne(names(nodes[0]))) {
+        return Err("its statements write different columns, or it gets late or rejected rows".to_owned());
+    }
+    let sources = upstream(&plan.graph, nodes).into_iter().filter_map(|at| match &plan.graph.nodes[at].role {
+        Role::Source(spec) => Some((planned.source(&plan.graph.nodes[at].name, &spec.source)?, &spec.source)),
+        _ => None,
+    });
+    let sources: Vec<(&Declaration, &SourceRef)> = sources.collect();
+    let obstacle = sources.iter().find_map(|(table, source)| sources::read_once(table, source).err());
+    let obstacle = obstacle.or_else(|| nodes.iter().find_map(|at| plan.recomputation_obstacle(*at)));
+    if let Some(obstacle) = &obstacle {
+        let listed = stored.map(|(stored, nodes)| listed_nodes(stored, nodes, &written));
+        let reason = listed.unwrap_or_else(|| {
+            let unlisted = nodes.iter().find_map(|at| plan.listing_obstacle(*at));
+            Err(unlisted.unwrap_or_else(|| "there is no checkpoint to take the result from (see --checkpoint-dir)".to_owned()))
+        });
+        reason.map_err(|reason| if reason == *obstacle { reason } else { format!("{obstacle}, and {reason}") })?;
+    }
+    let captured = sources.iter().filter(|(table, _)| obstacle.is_none() && sources::is_capture(table));
+    let mut resynchronized = Vec::from_iter(captured.map(|(table, _)| table.name.clone()));
+    resynchronized.extend(resynchronized.is_empty().then(|| name.to_owned()));
+    let is_partial =
+        sources.iter().any(|(table, source)| !source.capabilities().is_append_only && sources::starts_midstream(table));
+    Ok(Table {
+        name: name.to_owned(),
+        declaration: declaration.clone(),
+        store,
+        written,
+        is_recomputed: obstacle.is_none(),
+        scope: if is_partial { Scope::ExpectedKeys } else { Scope::All },
+        resynchronized,
+    })
+}

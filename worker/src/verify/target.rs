@@ -1,0 +1,171 @@
+//! Reads a sink's own table as a source that ends.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use tiderace_engine::connect::{CoreInit, JobRun, Options, RunFlags, SourceEvent, SourcePoll, SourceRef};
+use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::ids::CoreId;
+
+use super::columns::{Column, Store};
+use super::compare::Scope;
+use super::digest::{Collector, Digester};
+use super::job::Declaration;
+use super::session::{Session, Stall};
+use super::sources::{LAKE_SKIPPING, LAKE_STREAMING};
+use super::tables::Table;
+use crate::output::progress::counted;
+
+const POLL_ROWS: usize = 8192;
+const IDLE_PAUSE: Duration = Duration::from_millis(1);
+
+/// A table, with the way in which its columns are compared.
+pub(super) struct Target<'t> {
+    pub table: &'t Table,
+    pub columns: Arc<[Column]>,
+    /// Indexes into `columns`.
+    pub key: Vec<usize>,
+    /// The columns whose stored values can't be predicted.
+    left_out: Vec<String>,
+}
+
+/// Ends the threads of a source.
+#[derive(Debug, Default)]
+struct Ended(AtomicBool);
+
+impl RunFlags for Ended {
+    fn is_aborted(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.is_aborted()
+    }
+}
+
+impl<'t> Target<'t> {
+    /// Asks the target for the types of its columns.
+    pub fn open(table: &'t Table) -> Result<Self> {
+        let (declared, stored) = (&table.declaration, stored_schema(&table.declaration)?);
+        let is_metadata =
+            |field: &Field| declared.metadata.iter().any(|(at, _)| declared.schema.field(*at).name() == field.name());
+        let (mut columns, mut left_out) = (Vec::new(), Vec::new());
+        for (at, field) in table.written.fields().iter().enumerate().filter(|(_, field)| !is_metadata(field)) {
+            let exact = stored.iter().find_map(|stored| stored.field_with_name(field.name()).ok());
+            let mut all = stored.iter().flat_map(|stored| stored.fields().iter().map(AsRef::as_ref));
+            let own = exact.or_else(|| all.find(|stored: &&Field| stored.name().eq_ignore_ascii_case(field.name())));
+            match Column::new(at, field, own, table.store) {
+                Some(column) => columns.push(column),
+                None => left_out.push(field.name().clone()),
+            }
+        }
+        let key_column = |at: &usize| {
+            let name = declared.schema.field(*at).name();
+            columns.iter().position(|column| column.field.name() == name).ok_or_else(|| {
+                Diagnostic::new(Code::UnsupportedSchema, format!("the target may change the values of key column `{name}`"))
+                    .hint("declare the column with the type that the target has")
+            })
+        };
+        Ok(Self {
+            table,
+            key: declared.primary_key.iter().map(key_column).collect::<Result<_>>()?,
+            columns: columns.into(),
+            left_out,
+        })
+    }
+
+    pub fn notes(&self) -> Vec<String> {
+        let columns =
+            self.left_out.iter().map(|name| format!("column `{name}` is not compared, as the target may change its values"));
+        let extra = "extra keys are not reported, as a source starts within its log";
+        columns.chain((self.table.scope == Scope::ExpectedKeys).then(|| extra.to_owned())).collect()
+    }
+
+    fn source(&self) -> Result<SourceRef> {
+        let declared = &self.table.declaration;
+        let mut options = without_source_options(&declared.options);
+        let schema = Arc::new(Schema::new(Vec::from_iter(self.columns.iter().map(|column| column.field.clone()))));
+        let mut physical = schema.clone();
+        if self.table.store == Store::Topic {
+            options = options.with("scan.bounded.mode", "latest-offset");
+            // Formats without names count the columns.
+            let stored =
+                declared.schema.fields().iter().enumerate().filter(|(at, _)| declared.metadata.iter().all(|(of, _)| of != at));
+            physical = Arc::new(Schema::new(Vec::from_iter(stored.map(|(_, field)| field.as_ref().clone().with_nullable(true)))));
+        }
+        let (name, primary_key) = (declared.name.clone(), self.key.clone());
+        Declaration { name, options, schema, physical, metadata: Vec::new(), primary_key, partitioned_by: Vec::new() }
+            .into_source()
+    }
+
+    pub fn read(&self, session: &Session<'_>, collector: &Collector) -> Result<()> {
+        let source = self.source()?;
+        // The other sources need no run, and without one they fail instead of waiting for their server.
+        if self.table.store != Store::Topic {
+            return self.read_from(&source, session, collector);
+        }
+        let ended = Arc::new(Ended::default());
+        let run = JobRun::new(&format!("{}-verify", session.file.name), 1, session.state_bytes(), ended.clone());
+        let outcome = source.planned().begin(&run).and_then(|()| self.read_from(&source, session, collector));
+        ended.0.store(true, Ordering::Relaxed);
+        source.planned().end();
+        outcome
+    }
+
+    fn read_from(&self, source: &SourceRef, session: &Session<'_>, collector: &Collector) -> Result<()> {
+        let mut reader = source.planned().open(CoreInit { core: CoreId(0), cores: 1 })?;
+        reader.ignore_event_time();
+        let (mut digester, mut events, mut rows, mut stall) = (Digester::new(collector), Vec::new(), 0, Stall::new());
+        let what = format!("`{}`", self.table.name);
+        loop {
+            let poll = reader.poll(POLL_ROWS, &mut events)?;
+            for event in events.drain(..) {
+                let SourceEvent::Rows(batch) = event else { continue };
+                // It would count as missing.
+                if let Some(bad) = batch.rejected.first() {
+                    let message = format!("a row of the target does not fit the declaration: {}", bad.message);
+                    return Err(Diagnostic::new(bad.code, message).hint("correct the row, or resynchronize the table"));
+                }
+                rows += batch.rows.num_rows() as u64;
+                digester.add_found(&batch.rows, (self.table.store == Store::Topic).then_some((batch.split, &batch.weights)))?;
+            }
+            match poll {
+                SourcePoll::Finished => return Ok(()),
+                SourcePoll::Idle => std::thread::sleep(IDLE_PAUSE),
+                SourcePoll::More => {}
+            }
+            stall.check(rows, &what)?;
+            session.tick(|| match source.planned().status().waits_for {
+                Some(reason) => format!("{what} is waiting for {reason}"),
+                None => format!("read {} of {what}", counted(rows, "row")),
+            })?;
+        }
+    }
+}
+
+/// A table that the job also reads has options that may select an earlier state, or follow changes.
+fn without_source_options(options: &Options) -> Options {
+    let of_lakes = [LAKE_STREAMING, LAKE_SKIPPING, &["versionAsOf", "timestampAsOf", "as-of-timestamp", "tag"]].concat();
+    let is_of_source = |key: &&str| key.starts_with("scan.bounded.") || key.ends_with("snapshot-id") || of_lakes.contains(key);
+    options.clone().without(&Vec::from_iter(options.iter().map(|(key, _)| key).filter(is_of_source)))
+}
+
+/// `None` if the target has no types of its own.
+fn stored_schema(table: &Declaration) -> Result<Option<SchemaRef>> {
+    let connector = table.connector()?;
+    match (connector.describer(), connector.lister()) {
+        _ if connector.takes_records() => Ok(None),
+        (Some(describe), _) => {
+            // An Iceberg table has its name in the job by default.
+            let mut options = without_source_options(&table.options);
+            if connector.spec().name == "iceberg" && !options.contains("catalog-table") {
+                options = options.with("catalog-table", &table.name);
+            }
+            Ok(Some(describe(&options)?.schema))
+        }
+        (_, Some(list)) => Ok(list(&table.options)?.pop().map(|listed| listed.description.schema)),
+        _ => Ok(None),
+    }
+}
