@@ -76,6 +76,8 @@ Examples:
   tiderace schema events.jsonl.gz
   tiderace schema 'data/dt=*/*.parquet' --name bids > job.sql
   tiderace schema s3://lake/orders
+  tiderace schema postgresql://app@db/shop --secrets secrets --connector postgres-cdc
+  tiderace schema http://registry:8081 --table orders
   tiderace schema lake.sales.orders --job job.sql";
 
 pub(super) const CHECK: &str = "\

@@ -13,6 +13,7 @@ use tiderace_connect::format::scalar::TimestampStandard;
 use tiderace_connect::format::{Decoded, FormatSpec, JsonOptions, RecordReader, RecordWriter};
 
 use crate::decoder::Tally;
+use crate::describe::{Columns, Walk, map_of, row_of};
 use crate::encoder::{self, Fitted, RowWriter, unfit};
 use crate::framing::Framing;
 use crate::options::FormatOptions;
@@ -20,7 +21,7 @@ use crate::registry::{Language, Proposal, Registered, Registry, Subject};
 use crate::view::entry;
 
 const NAME: &str = "json-schema";
-const JSON: Language = "JSON";
+pub const JSON: Language = "JSON";
 /// The maximum number of references and alternatives that are followed to see whether a table fits.
 const DETOURS_MAX: usize = 10_000;
 
@@ -155,6 +156,48 @@ fn derive(column: &Field) -> Value {
         _ => {}
     }
     schema
+}
+
+/// The columns that hold the values of a schema.
+pub fn columns_of(schema: &Registered, walk: &mut Walk) -> Columns {
+    let root: Value = serde_json::from_str(&schema.text).map_err(|e| format!("invalid JSON: {e}"))?;
+    match column_type(&root, &root, walk) {
+        Some(DataType::Struct(fields)) => Ok((NAME, fields.iter().map(|field| Field::clone(field)).collect())),
+        _ => Err("it is not that of an object with properties".to_owned()),
+    }
+}
+
+/// `None` if the values have no single type.
+fn column_type(root: &Value, schema: &Value, walk: &mut Walk) -> Option<DataType> {
+    if let Some(path) = schema["$ref"].as_str() {
+        return walk.inside(Some(path), |walk| column_type(root, root.pointer(path.strip_prefix('#')?)?, walk));
+    }
+    if let Some(all) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
+        let [only] = Vec::from_iter(all.iter().filter(|one| one["type"] != "null"))[..] else { return None };
+        return column_type(root, only, walk);
+    }
+    let kinds = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
+    let [kind] = Vec::from_iter(kinds.iter().filter(|kind| *kind != "null"))[..] else { return None };
+    // STRING takes any value as its JSON text.
+    let inner = |schema, walk: &mut Walk| walk.inside(None, |walk| column_type(root, schema, walk)).unwrap_or(DataType::Utf8View);
+    match (kind.as_str().unwrap_or("object"), schema["properties"].as_object()) {
+        ("boolean", _) => Some(DataType::Boolean),
+        ("integer", _) => Some(DataType::Int64),
+        ("number", _) => Some(DataType::Float64),
+        ("array", _) => Some(DataType::new_list(inner(&schema["items"], walk), true)),
+        ("object", Some(properties)) => {
+            let field = |(name, property): (&String, _)| {
+                let is_required = schema["required"].as_array().is_some_and(|all| all.iter().any(|one| one == name));
+                let has_value = Value::get(property, "type").and_then(Value::as_str).is_some_and(|kind| kind != "null");
+                walk.field(name, !(is_required && has_value), |walk| Some(inner(property, walk)))
+            };
+            row_of(properties.iter().filter_map(field).collect())
+        }
+        ("object", None) if schema["additionalProperties"].is_object() => {
+            Some(map_of(DataType::Utf8View, inner(&schema["additionalProperties"], walk)))
+        }
+        _ => None,
+    }
 }
 
 /// Compares names, types and what is required; not constraints on values.

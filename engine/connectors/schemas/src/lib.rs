@@ -9,6 +9,7 @@ mod options;
 mod avro;
 mod datum;
 mod decoder;
+mod describe;
 mod encoder;
 mod framing;
 mod input;
@@ -18,6 +19,9 @@ mod registry;
 mod view;
 
 use tiderace_connect::connect::Connectors;
+
+#[doc(hidden)]
+pub use describe::list_topics;
 
 /// Adds `avro`, `avro-confluent`, `debezium-avro-confluent`, `json-schema` and `protobuf`.
 #[must_use]

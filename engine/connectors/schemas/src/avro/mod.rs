@@ -2,6 +2,7 @@
 
 mod debezium;
 mod derive;
+mod describe;
 mod flat;
 mod read;
 mod schema;
@@ -21,6 +22,7 @@ use crate::options::FormatOptions;
 use crate::registry::{Language, Proposal, Registered, Registry, Subject};
 use debezium::{ChangeReader, ChangeWriter, envelope};
 use derive::Mapping;
+pub use describe::columns_of;
 use read::{Columns, Rows};
 use schema::{Type, Types};
 

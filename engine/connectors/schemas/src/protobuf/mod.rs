@@ -1,5 +1,6 @@
 //! The format `protobuf`: bare messages of a given schema, or with a `url` those of a registry.
 
+mod describe;
 mod descriptor;
 mod read;
 mod scalar;
@@ -17,10 +18,11 @@ use crate::decoder;
 use crate::encoder::{self, Fitted, unfit};
 use crate::options::FormatOptions;
 use crate::registry::{Language, Proposal, Registered, Registry, Subject};
+pub use describe::columns_of;
 use descriptor::{DescriptorSource, compile, message};
 use read::{AnyMessage, Message, Rules};
 
-const PROTOBUF: Language = "PROTOBUF";
+pub const PROTOBUF: Language = "PROTOBUF";
 
 pub static FORMAT: RecordFormat = RecordFormat {
     spec: FormatSpec {

@@ -196,7 +196,7 @@ impl<'a> Client<'a> {
         let too_large = || self.refusal(format!("returned more than {} MiB for /{path}", RESPONSE_BYTES_MAX >> 20));
         let (status, json) = (response.status(), read_json(response).await?.ok_or_else(too_large)?);
         match status.as_u16() {
-            200 if json.is_object() => Ok(Some(json)),
+            200 if json.is_object() || path == "subjects" && json.is_array() => Ok(Some(json)),
             // Any other 404 means a wrong URL, which must not cause records to be rejected.
             404 if json["error_code"].as_u64().is_some_and(|code| NOT_FOUND.contains(&code)) => Ok(None),
             408 | 429 | 500.. => Err(Failure::Transient(format!("HTTP status {status}"))),

@@ -8,7 +8,8 @@ mod subject;
 
 use std::fmt;
 
-pub use client::Registry;
+pub use client::{Client, Registry};
+pub use http::{Answer, Failure};
 pub use request::{Request, RequestStatus, SCHEMAS_MAX, SchemaCache};
 pub use subject::{Proposal, Subject};
 

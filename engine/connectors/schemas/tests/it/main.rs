@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod cases;
+mod describe;
 mod records;
 mod registry;
 mod topics;

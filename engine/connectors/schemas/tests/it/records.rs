@@ -16,7 +16,7 @@ use tiderace_engine::format::records::{RecordDecoder, RecordFormat, RecordTable,
 use crate::cases::{Case, cases, connectors, json, until};
 
 /// Serves a case's schemas to `user:hidden`, with their numbers as ids and subjects. Fails with the status, unless that is 200.
-fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
+pub fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, status) = (format!("http://user:hidden@{}", listener.local_addr().unwrap()), Arc::new(AtomicU16::new(200)));
     let (schemas, told) = (case.schemas.clone(), status.clone());

@@ -12,7 +12,7 @@ use crate::cases::{Case, until};
 use crate::records::{decode, decoder, planned};
 
 /// Answers a path with its query; `None` is "schema not found".
-fn mock(mut answer: impl FnMut(&str) -> Option<Value> + Send + 'static) -> String {
+pub fn mock(mut answer: impl FnMut(&str) -> Option<Value> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
