@@ -66,7 +66,7 @@ pub(crate) enum Command {
     #[command(after_help = help::QUERY)]
     Query(QueryArgs),
 
-    /// Print the CREATE TABLE statement for a file or for a Delta or Iceberg table
+    /// Print the CREATE TABLE statements for a file, a lake table, a database or a schema registry
     #[command(after_help = help::SCHEMA)]
     Schema(SchemaCommand),
 
@@ -345,7 +345,7 @@ pub enum RowsShown {
 /// Arguments of `schema`.
 #[derive(Args, Clone, Debug)]
 pub struct SchemaArgs {
-    /// A file, a directory, a glob pattern, or '-' for stdin
+    /// A file, a directory, a glob pattern, '-' for stdin, or the URL of a database or a schema registry
     pub file: String,
 
     /// Name of the table [default: derived from the file name]
@@ -364,16 +364,28 @@ pub(crate) struct SchemaCommand {
     #[command(flatten)]
     pub table: SchemaArgs,
 
-    /// Take FILE as catalog.database.table, and look it up in an Iceberg catalog that this job creates
-    #[arg(long, value_name = "JOB", conflicts_with_all = ["name", "all"])]
+    /// With a URL: describe only this table or topic
+    #[arg(long = "table", value_name = "TABLE")]
+    pub only: Option<String>,
+
+    /// With the URL of a database: jdbc, postgres-cdc or mysql-cdc [default: jdbc]
+    #[arg(long, value_name = "NAME")]
+    pub connector: Option<String>,
+
+    /// With a URL: add an option to each table (may be repeated)
+    #[arg(long = "with", value_name = "KEY=VALUE", value_parser = variable)]
+    pub options: Vec<(String, String)>,
+
+    /// Take FILE as catalog.database.table of a catalog that this job creates, or as catalog.database of a jdbc catalog
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["name", "all", "only", "connector", "options"])]
     pub job: Option<PathBuf>,
 
     /// Set the value of ${NAME} in the job's SQL (may be repeated)
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", value_parser = variable, requires = "job")]
     pub variables: Vec<(String, String)>,
 
-    /// Directory with one file for each SECRET 'name' in the job's SQL
-    #[arg(long, value_name = "DIR", requires = "job")]
+    /// Directory with one file for each SECRET 'name' in the job's SQL, or with the file 'password' for a URL
+    #[arg(long, value_name = "DIR")]
     pub secrets: Option<PathBuf>,
 }
 

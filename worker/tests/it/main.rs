@@ -7,6 +7,8 @@ mod book;
 mod catalogs;
 mod checkpoints;
 mod commands;
+#[cfg(feature = "postgres")]
+mod databases;
 mod diff;
 mod editions;
 mod error_codes;
