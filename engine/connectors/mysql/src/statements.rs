@@ -64,6 +64,13 @@ fn after<'a>(tokens: &'a [Token], keywords: &str) -> &'a [Token] {
     &tokens[tokens.iter().take_while(|token| token.is(keywords)).count()..]
 }
 
+/// Options of a table need no commas between them.
+fn sets_other_engine(options: &[Token]) -> bool {
+    let mut engines =
+        options.split(|token| token.is("engine")).skip(1).filter_map(|rest| rest.iter().find(|token| **token != Mark('=')));
+    engines.any(|engine| !matches!(engine, Word(name) | Name(name) | Text(name) if name.eq_ignore_ascii_case("innodb")))
+}
+
 /// Splits at the commas outside of parentheses.
 fn clauses(tokens: &[Token]) -> impl Iterator<Item = &[Token]> {
     let mut depth = 0;
@@ -166,9 +173,7 @@ impl Statement {
             _ if verb.is("drop|truncate|exchange") && object.is("partition") => "has lost a partition",
             _ if verb.is("discard|import") => "has got another tablespace",
             _ if verb.is("rename") && !object.is("column|index|key") => "was renamed",
-            _ if verb.is("engine") && !clause.iter().filter_map(Token::name).any(|name| name.eq_ignore_ascii_case("innodb")) => {
-                "has got another engine"
-            }
+            _ if !verb.is("add|drop|rename|modify|change|alter|order") && sets_other_engine(clause) => "has got another engine",
             _ if verb.is("convert") && !self.is_strict => "was converted without a strict sql_mode",
             _ if !verb.is("drop|rename|modify|change") || object.is("index|key|primary|foreign|check|constraint") => {
                 return Ok(None);
@@ -289,6 +294,7 @@ mod tests {
             "ALTER TABLE t ADD x INT DEFAULT 7 COMMENT 'x, DROP n', ADD INDEX (n, s), DROP INDEX n, DROP y, ALGORITHM=COPY",
             "ALTER TABLE t MODIFY N BIGINT, CHANGE COLUMN s `S` TEXT, MODIFY d DECIMAL(20, 2), MODIFY e ENUM('a', 'b\\'', 'c')",
             "ALTER TABLE t ALTER n SET DEFAULT 1, RENAME INDEX n TO m, ENGINE = InnoDB",
+            "ALTER TABLE t ADD engine INT, COMMENT 'engine' ENGINE 'InnoDB' ROW_FORMAT = DYNAMIC",
         ] {
             assert!(check(sql).is_ok(), "{sql}: {:?}", check(sql));
         }
@@ -298,6 +304,7 @@ mod tests {
             ("-- why\nDROP SCHEMA IF EXISTS shop", "database"),
             ("RENAME TABLE t TO _t_del, _t_gho TO t", "renamed"),
             ("ALTER TABLE t RENAME u", "renamed"),
+            ("ALTER TABLE t COMMENT = 'x' ENGINE = MyISAM", "another engine"),
             ("INSERT IGNORE INTO t VALUES (1)", "binlog_format"),
             ("ALTER TABLE t MODIFY s VARCHAR(8)", "to varchar(8)"),
             ("ALTER TABLE t MODIFY n INT AUTO_INCREMENT", "to int auto_increment"),

@@ -23,6 +23,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const MISSING_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often in a row the server may refuse to send its log from one position.
 const LOG_REFUSALS_MAX: u32 = 5;
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// A transaction of this size stays in one epoch, however small the job's memory is.
 const DELIVERY_BYTES_MIN: usize = 1 << 20;
 
@@ -82,11 +83,17 @@ impl Capture {
         }
         let (mut refusals, mut refused_at) = (0, None);
         loop {
-            match self.read() {
+            let began = Instant::now();
+            let outcome = self.read();
+            // The server has recovered if the job has got further, or has long been waiting for changes.
+            if refused_at != self.delivered || self.failures == 0 && began.elapsed() >= RECOVERY_TIME {
+                refusals = 0;
+            }
+            match outcome {
                 // A server that has never answered is more likely a mistake than an outage.
                 Err(Fault::Unavailable(why)) if self.has_connected => self.retry(&why)?,
                 Err(Fault::LogUnreadable(why)) if refusals < LOG_REFUSALS_MAX => {
-                    refusals = if refused_at == self.delivered { refusals + 1 } else { 1 };
+                    refusals += 1;
                     refused_at.clone_from(&self.delivered);
                     self.retry(&why)?;
                 }
