@@ -102,6 +102,7 @@ test-postgres-versions:
 
 test-mysql-versions:
 	TIDERACE_MYSQL_VERSION=9.6 cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet
+	TIDERACE_MYSQL_VERSION=mariadb cargo test --locked -p tiderace-mysql -p tiderace-compat --test it -- --quiet --ignored mariadb
 
 check-arm64:
 	.ci/arm64

@@ -7,7 +7,7 @@
 #   mysql.sh available                fails if there is no micromamba
 #
 #   TIDERACE_MYSQL_PORT      23306, which is also the server's id
-#   TIDERACE_MYSQL_VERSION   8.4
+#   TIDERACE_MYSQL_VERSION   8.4; mariadb starts Debian's MariaDB without users, which is enough to be refused
 . "$(dirname "$(readlink -f "$0")")/_lib.sh"
 e2e_init mysql
 E2E_HOST=127.0.0.1
@@ -19,7 +19,9 @@ SMALL=(--no-defaults --user="$(id -un)" --innodb-redo-log-capacity=32M --perform
 
 do_available() { [ -e "$CONDA/.complete" ] || need micromamba 'it installs MySQL'; }
 
-do_install() { e2e_install_once "$CONDA" _install; }
+do_install() {
+  if [ "$VERSION" = mariadb ]; then e2e_apt mariadbd mariadb-server-core; else e2e_install_once "$CONDA" _install; fi
+}
 
 # Each server starts from a copy of one data directory, as making one takes seconds.
 _install() {
@@ -35,9 +37,15 @@ _install() {
 
 do_start() {
   need_free "$PORT"
-  [ -d "$STATE/data" ] || cp -r "$CONDA/empty" "$STATE/data"
-  e2e_spawn "$CONDA/bin/mysqld" "${SMALL[@]}" --datadir="$STATE/data" --socket=socket --bind-address="$E2E_HOST" --port="$PORT" \
-    --server-id="$PORT" --gtid-mode=ON --enforce-gtid-consistency=ON --binlog-row-metadata=FULL "$@"
+  local place=(--datadir="$STATE/data" --socket=socket --bind-address="$E2E_HOST" --port="$PORT")
+  if [ "$VERSION" = mariadb ]; then
+    mkdir -p "$STATE/data"
+    e2e_spawn mariadbd --no-defaults --user="$(id -un)" "${place[@]}" --skip-grant-tables "$@"
+  else
+    [ -d "$STATE/data" ] || cp -r "$CONDA/empty" "$STATE/data"
+    e2e_spawn "$CONDA/bin/mysqld" "${SMALL[@]}" "${place[@]}" \
+      --server-id="$PORT" --gtid-mode=ON --enforce-gtid-consistency=ON --binlog-row-metadata=FULL "$@"
+  fi
   e2e_wait grep -q 'ready for connections' "$LOG"
 }
 

@@ -62,16 +62,33 @@ pub fn charsets(connection: &mut Connection) -> Attempt<HashMap<usize, String>> 
 }
 
 #[derive(Clone)]
-struct Column {
-    name: String,
-    kind: String,
-    full_type: String,
-    charset: String,
-    collation: String,
+pub struct Column {
+    pub name: String,
+    pub kind: String,
+    pub full_type: String,
+    pub charset: String,
+    pub collation: String,
+    pub is_generated: bool,
 }
 
 impl Column {
-    fn form(&self) -> Option<Form> {
+    /// The columns of the table that `condition` selects in `information_schema`, by their names in lower case.
+    pub fn of_table(connection: &mut Connection, condition: &str) -> Attempt<HashMap<String, Self>> {
+        let fields = "column_name, data_type, concat(column_type, if(extra LIKE '%auto_increment%', ' auto_increment', '')), \
+                      character_set_name, collation_name, generation_expression";
+        let all = connection.rows(&format!("SELECT {fields} FROM information_schema.columns WHERE {condition}"))?;
+        let column = |[name, kind, full_type, charset, collation, expression]: [String; 6]| {
+            (name.to_lowercase(), Self { name, kind, full_type, charset, collation, is_generated: !expression.is_empty() })
+        };
+        Ok(all.into_iter().map(column).collect())
+    }
+
+    /// One of the numbers in its type's parentheses, or 0.
+    pub fn size(&self, at: usize) -> usize {
+        self.full_type.split(['(', ',', ')']).nth(1 + at).and_then(|number| number.parse().ok()).unwrap_or(0)
+    }
+
+    pub fn form(&self) -> Option<Form> {
         match self.kind.as_str() {
             "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "float" | "double" | "year" => {
                 Some(Form::Number)
@@ -85,7 +102,7 @@ impl Column {
     }
 
     /// The server would pad some numbers with zeros, and round others.
-    fn expression(&self) -> String {
+    pub fn expression(&self) -> String {
         match (self.kind.as_str(), identifier(&self.name)) {
             ("float" | "double", name) => format!("CAST({name} AS DOUBLE)"),
             (kind, name) if kind == "year" || self.form() == Some(Form::Number) && self.full_type.contains("zerofill") => {
@@ -139,9 +156,8 @@ impl Description {
             };
             Diagnostic::new(code, format!("table {table} {why}")).hint(hint).into()
         };
-        let of_table =
-            format!("WHERE table_schema = {} AND table_name = {}", literal(&settings.database), literal(&settings.table));
-        match connection.rows(&format!("SELECT engine FROM information_schema.tables {of_table}"))?.pop() {
+        let of_table = format!("table_schema = {} AND table_name = {}", literal(&settings.database), literal(&settings.table));
+        match connection.rows(&format!("SELECT engine FROM information_schema.tables WHERE {of_table}"))?.pop() {
             None => return Err(missing("does not exist")),
             Some([engine]) if engine != "InnoDB" => {
                 return Err(refuse("is a view, or has another engine than InnoDB", "read a table that has transactions"));
@@ -156,19 +172,14 @@ impl Description {
                 return Err(refuse("has a foreign key that changes its rows, and the server doesn't log such changes", &hint));
             }
         }
-        let fields = "column_name, data_type, concat(column_type, if(extra LIKE '%auto_increment%', ' auto_increment', '')), \
-                      character_set_name, collation_name";
-        let all = connection.rows(&format!("SELECT {fields} FROM information_schema.columns {of_table}"))?;
-        let column =
-            |[name, kind, full_type, charset, collation]: [String; 5]| Column { name, kind, full_type, charset, collation };
-        let all: HashMap<_, _> = all.into_iter().map(|row| (row[0].to_lowercase(), column(row))).collect();
+        let all = Column::of_table(connection, &of_table)?;
         let find =
             |name: &String| all.get(&name.to_lowercase()).cloned().ok_or_else(|| missing(&format!("has no column '{name}'")));
         let (mut columns, mut key) = (settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?, Vec::new());
         if needs_key {
             let hint = "give it another primary key, or set 'scan.startup.mode' = 'latest-offset'";
             let parts = connection.rows::<3>(&format!(
-                "SELECT column_name, sub_part, collation FROM information_schema.statistics {of_table} AND index_name = 'PRIMARY' \
+                "SELECT column_name, sub_part, collation FROM information_schema.statistics WHERE {of_table} AND index_name = 'PRIMARY' \
                  ORDER BY seq_in_index"
             ))?;
             let Some([.., first_direction]) = parts.first() else { return Err(refuse("has no primary key", hint)) };

@@ -1,11 +1,9 @@
-//! MySQL: a snapshot of tables, then their changes from the binary log.
+//! MySQL: a snapshot of tables and then their changes (`mysql-cdc`), and a sink, lookups and scans (`jdbc`).
 //!
 //! ```text
 //! server ─▶ client ─▶ binlog ─▶ capture (a thread for each server) ─▶ a delivery to each table's reader on core 0
 //! ```
 //! See `docs/design/mysql.md` for why each change counts once.
-
-#![allow(dead_code, reason = "the sink is not complete")]
 
 mod binlog;
 mod capture;
@@ -20,6 +18,7 @@ mod rows;
 mod source;
 mod statements;
 
+use tiderace_connect::connect::jdbc::with_mysql;
 use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules, OptionEffect};
 
 const SPEC: ConnectorSpec = ConnectorSpec {
@@ -33,10 +32,10 @@ const SPEC: ConnectorSpec = ConnectorSpec {
     metadata: options::METADATA,
 };
 
-/// Adds `mysql-cdc`.
+/// Adds `mysql-cdc`, and `jdbc` for MySQL's URLs.
 #[must_use]
 pub fn register(connectors: Connectors) -> Connectors {
     let connector = Connector::new(&SPEC).of_running(options::RUNTIME_OPTIONS).upserts_if(options::is_upsert);
     let rules = EditRules::new(&[(OptionEffect::Location, &["database-name", "table-name"])]);
-    connectors.with_connector(connector.with_edit_rules(rules))
+    with_mysql(connectors, jdbc::connector()).with_connector(connector.with_edit_rules(rules))
 }

@@ -24,9 +24,9 @@ use crate::options::{Origin, Settings};
 pub const ROWS: SplitId = SplitId(0);
 /// A batch ends at this many rows, or bytes of input.
 const BATCH_ROWS_MAX: usize = 4096;
-const BATCH_BYTES_MAX: usize = 8 << 20;
+pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// What a value takes in a batch, apart from its text.
-const CELL_BYTES: usize = 16;
+pub const CELL_BYTES: usize = 16;
 
 /// What the bytes of a value mean.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -145,7 +145,7 @@ impl Batches {
 }
 
 /// Adds one slot, even on failure.
-fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option<Tz>) -> Decode<()> {
+pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option<Tz>) -> Decode<()> {
     let is_time = matches!(form, Form::Local | Form::Instant) && !matches!(column.kind, Kind::Text(_));
     let Some(bytes) = cell.filter(|bytes| !(is_time && bytes.starts_with(b"0000-00-00"))) else {
         column.append_filler();
@@ -181,7 +181,7 @@ fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option<Tz>
 }
 
 /// Converts a local time to an instant, or the reverse.
-fn shift(us: i64, zone: Tz, to_instant: bool) -> Option<i64> {
+pub fn shift(us: i64, zone: Tz, to_instant: bool) -> Option<i64> {
     let time = DateTime::from_timestamp_micros(us)?.naive_utc();
     let local = to_instant.then(|| zone.offset_from_local_datetime(&time).earliest()).flatten();
     let offset_us = i64::from(local.unwrap_or_else(|| zone.offset_from_utc_datetime(&time)).fix().local_minus_utc()) * 1_000_000;

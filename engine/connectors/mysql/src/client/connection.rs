@@ -22,9 +22,9 @@ const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', c
     transaction_isolation = 'REPEATABLE-READ', completion_type = 0, max_execution_time = 0, \
     sql_select_limit = 18446744073709551615, net_write_timeout = 3600, wait_timeout = 3600";
 
-trait Stream: Read + Write {}
+trait Stream: Read + Write + Send {}
 
-impl<T: Read + Write> Stream for T {}
+impl<T: Read + Write + Send> Stream for T {}
 
 pub struct Connection {
     stream: BufReader<Box<dyn Stream>>,
@@ -133,6 +133,12 @@ impl Connection {
 
     pub fn row<const N: usize>(&mut self, query: &str) -> Attempt<[String; N]> {
         self.rows(query)?.pop().ok_or(Fault::Malformed("result"))
+    }
+
+    /// The length of the longest statement that the server accepts.
+    pub fn statement_bytes_max(&mut self) -> Attempt<usize> {
+        let [bytes] = self.row("SELECT @@max_allowed_packet - 2")?;
+        bytes.parse().map_err(|_| Fault::Malformed("max_allowed_packet"))
     }
 }
 

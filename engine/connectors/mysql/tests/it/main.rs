@@ -3,6 +3,7 @@
 
 mod changes;
 mod failures;
+mod jdbc;
 #[path = "../../../mongodb/tests/it/running.rs"]
 mod running;
 mod server;

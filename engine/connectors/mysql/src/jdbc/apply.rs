@@ -1,0 +1,316 @@
+//! Applies changes inside a transaction, in an order that the constraints between rows accept.
+//!
+//! Only the state after all changes is known to be valid. A statement that fails is undone by the server and halved, and a change
+//! that another row blocks waits until the end.
+
+use std::collections::HashSet;
+
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::outbox::Outbox;
+
+use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
+use super::target::{Target, refusal};
+use super::url::TableName;
+use crate::client::{Attempt, Connection, Fault};
+
+/// With many more, the server stops using the index.
+const DELETES_MAX: usize = 1000;
+/// When more changes wait, they are applied without those that follow.
+const WAITING_BYTES_MAX: usize = 128 << 20;
+/// What a waiting change takes, apart from its text.
+const CHANGE_BYTES: usize = 64;
+/// A chain of rows that block each other may take a round for each. After so many, it is treated like a cycle.
+const CHAIN_ROUNDS: usize = 3;
+const DUPLICATE: u64 = 1062;
+/// The errors of foreign keys.
+const BLOCKED: &[u64] = &[1216, 1217, 1451, 1452];
+const NO_PARENT: &[u64] = &[1216, 1452];
+/// The errors for a value that its column, a check or a trigger refuses.
+const INVALID: &[u64] =
+    &[1048, 1062, 1264, 1265, 1267, 1270, 1271, 1292, 1366, 1367, 1406, 1416, 1526, 1644, 3140, 3819, 3854, 3988];
+
+/// The changes of one sink that have one layout.
+struct Table {
+    sink: usize,
+    layout: Layout,
+    skips_rows: bool,
+    statement_bytes_max: usize,
+    waiting: Vec<Change<'static>>,
+    /// Why the last change was blocked.
+    obstacle: Option<Fault>,
+    refused: u64,
+}
+
+impl Table {
+    fn add(&mut self, connection: &mut Connection, batch: &Batch) -> Attempt<()> {
+        let all = batch.changes();
+        if self.layout.key.is_empty() {
+            return self.send(connection, &all);
+        }
+        let mut keys = HashSet::with_capacity(all.len());
+        let mut last = Vec::from_iter(all.iter().rev().filter(|change| keys.insert(change.key())).cloned());
+        last.reverse();
+        self.waiting.retain(|change| !keys.contains(change.key()));
+        let (deletes, upserts): (Vec<_>, Vec<_>) = last.into_iter().partition(|change| change.is_delete);
+        if self.layout.is_referenced {
+            // They would cascade to rows that are about to get another parent.
+            self.waiting.extend(deletes.iter().map(Change::to_owned));
+        } else {
+            self.send(connection, &deletes)?;
+        }
+        self.send(connection, &upserts)
+    }
+
+    /// Applies upserts or deletes; those that are blocked wait.
+    fn send(&mut self, connection: &mut Connection, changes: &[Change<'_>]) -> Attempt<()> {
+        let Some(first) = changes.first() else { return Ok(()) };
+        if first.is_delete && changes.len() > DELETES_MAX {
+            return changes.chunks(DELETES_MAX).try_for_each(|part| self.send(connection, part));
+        }
+        let statement = if first.is_delete { self.layout.delete(changes) } else { self.layout.statement(changes) };
+        let is_too_long = statement.len() > self.statement_bytes_max;
+        let Err(fault) = (if is_too_long { Err(self.too_long(statement.len())) } else { connection.execute(&statement) }) else {
+            return Ok(());
+        };
+        drop(statement);
+        let is_blocked = fault.has_number(BLOCKED) || !self.layout.key.is_empty() && fault.has_number(&[DUPLICATE, OTHER_KEY]);
+        let is_skipped = self.skips_rows && (is_too_long || fault.has_number(INVALID));
+        match changes.len() {
+            2.. if is_too_long || is_blocked || is_skipped => {
+                return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.send(connection, half));
+            }
+            _ if is_blocked => {
+                self.waiting.push(first.to_owned());
+                self.obstacle = Some(fault);
+            }
+            _ if is_skipped => self.refused += 1,
+            _ if fault.has_number(INVALID) => return Err(self.refusal(fault)),
+            _ => return Err(fault),
+        }
+        Ok(())
+    }
+
+    /// Tries the waiting upserts or deletes again, in reverse order. Returns whether any has gone.
+    fn retry(&mut self, connection: &mut Connection, is_delete: bool) -> Attempt<bool> {
+        let before = self.waiting.len();
+        let mut changes = Vec::from_iter(self.waiting.extract_if(.., |change| change.is_delete == is_delete));
+        changes.reverse();
+        changes.chunks(DELETES_MAX).try_for_each(|part| self.send(connection, part))?;
+        Ok(self.waiting.len() < before)
+    }
+
+    /// Rows that exchange unique values can't be updated in any order. So they are deleted and inserted again, all or none, if that
+    /// loses no column.
+    fn replace(&mut self, connection: &mut Connection) -> Attempt<bool> {
+        if !self.can_replace() {
+            return Ok(false);
+        }
+        let (before, refused) = (self.waiting.clone(), self.refused);
+        connection.execute("SAVEPOINT replacing")?;
+        self.remove_blocked(connection)?;
+        self.retry(connection, false)?;
+        let is_done = self.refused == refused && self.waiting.iter().all(|change| change.is_delete);
+        if !is_done {
+            (self.waiting, self.refused) = (before, refused);
+            connection.execute("ROLLBACK TO replacing")?;
+        }
+        Ok(is_done)
+    }
+
+    /// A row whose new parent is blocked may have to outlast the delete of its old one, which would cascade through it to others.
+    fn detach(&mut self, connection: &mut Connection) -> Attempt<bool> {
+        let lacks_parent = self.obstacle.as_ref().is_some_and(|fault| fault.has_number(NO_PARENT));
+        if lacks_parent && self.layout.is_referenced && self.can_replace() && !self.skips_rows {
+            self.remove_blocked(connection)?;
+        }
+        Ok(false)
+    }
+
+    fn can_replace(&self) -> bool {
+        self.layout.has_all_columns && !self.layout.key.is_empty() && self.waiting.iter().any(|change| !change.is_delete)
+    }
+
+    /// Deletes the old rows of the upserts that wait, without an effect on the rows that refer to them.
+    fn remove_blocked(&mut self, connection: &mut Connection) -> Attempt<()> {
+        let upserts = self.waiting.iter().filter(|change| !change.is_delete);
+        let deletes = Vec::from_iter(upserts.map(|change| Change { is_delete: true, ..change.clone() }));
+        connection.execute("SET foreign_key_checks = 0")?;
+        self.send(connection, &deletes)?;
+        connection.execute("SET foreign_key_checks = 1")
+    }
+
+    fn too_long(&self, bytes: usize) -> Fault {
+        let message =
+            format!("a row for {} needs a statement of {bytes} bytes, which is more than the server accepts", self.layout.table);
+        Diagnostic::new(Code::RecordTooLong, message).hint("raise the server's max_allowed_packet").into()
+    }
+
+    fn refusal(&self, fault: Fault) -> Fault {
+        let why = match fault {
+            _ if fault.has_number(&[OTHER_KEY]) => "the row of another key has its value in a unique index".to_owned(),
+            Fault::Refused(why) => without_value(&why),
+            other => return other,
+        };
+        let error = Diagnostic::new(Code::DatabaseRefused, format!("table {} has refused a row: {why}", self.layout.table));
+        error
+            .hint("alter the table so that it accepts the row; or to lose such rows, set 'on_error' = 'skip' for the sink")
+            .into()
+    }
+}
+
+/// Rows don't belong in logs.
+fn without_value(message: &str) -> String {
+    let is_quoted = ["Duplicate entry '", "value: '", "string '"].iter().any(|before| message.contains(before));
+    let Some((before, rest)) = message.split_once('\'').filter(|_| is_quoted) else { return message.to_owned() };
+    let end = rest.rfind("' for ").or_else(|| rest.rfind('\'')).unwrap_or(rest.len());
+    format!("{before}'…{}", &rest[end..])
+}
+
+/// The changes of one transaction. Referenced tables should come first.
+pub struct Changes<'a> {
+    connection: &'a mut Connection,
+    statement_bytes_max: usize,
+    tables: Vec<Table>,
+    /// For each table whose rows are replaced, the statement that deletes its other rows, and the temporary table that it reads.
+    sweeps: Vec<(String, String)>,
+}
+
+impl<'a> Changes<'a> {
+    pub fn new(connection: &'a mut Connection) -> Attempt<Self> {
+        Ok(Self { statement_bytes_max: connection.statement_bytes_max()?, connection, tables: Vec::new(), sweeps: Vec::new() })
+    }
+
+    /// `sink` numbers the transaction's sinks.
+    pub fn add(&mut self, sink: usize, skips_rows: bool, layout: &Layout, batch: &Batch) -> Attempt<()> {
+        let at = self.tables.iter().position(|table| table.sink == sink && table.layout == *layout).unwrap_or(self.tables.len());
+        if at == self.tables.len() {
+            let (layout, statement_bytes_max) = (layout.clone(), self.statement_bytes_max);
+            self.tables.push(Table {
+                sink,
+                layout,
+                skips_rows,
+                statement_bytes_max,
+                waiting: Vec::new(),
+                obstacle: None,
+                refused: 0,
+            });
+        }
+        self.tables[at].add(self.connection, batch)?;
+        let waiting = self.tables.iter().flat_map(|table| &table.waiting).map(|change| CHANGE_BYTES + change.values.len());
+        if waiting.sum::<usize>() > WAITING_BYTES_MAX { self.settle() } else { Ok(()) }
+    }
+
+    pub fn add_pieces(&mut self, sink: usize, skips_rows: bool, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
+        self.read(sink, skips_rows, outbox, pieces, None)
+    }
+
+    /// Deletes the rows whose keys the pieces leave no row for. Call it before they are added.
+    pub fn delete_others(
+        &mut self,
+        sink: usize,
+        skips_rows: bool,
+        target: &Target,
+        outbox: &Outbox,
+        pieces: &[String],
+    ) -> Attempt<()> {
+        let (table, mut keys) = (&target.name, target.key_layout());
+        keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
+        let (name, columns, is_referenced) =
+            (keys.table.clone(), keys.columns.join(", "), std::mem::take(&mut keys.is_referenced));
+        // Unlike other DDL, this commits nothing.
+        let create = format!(
+            "CREATE TEMPORARY TABLE {name} (PRIMARY KEY ({columns})) ENGINE = InnoDB SELECT {columns} FROM {table} WHERE FALSE"
+        );
+        self.connection.execute(&create).map_err(|fault| match fault {
+            Fault::Denied(_) => refusal(
+                table,
+                "can't be resynchronized without a temporary table",
+                "grant CREATE TEMPORARY TABLES on its database",
+            ),
+            other => other,
+        })?;
+        Changes::new(self.connection)?.read(sink, skips_rows, outbox, pieces, Some(&keys))?;
+        let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
+        let sweep = (format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})"), name);
+        if is_referenced {
+            self.sweeps.push(sweep);
+            return Ok(());
+        }
+        run_sweep(self.connection, &sweep)
+    }
+
+    /// With a layout of `keys`, only they are written, to its table.
+    fn read(&mut self, sink: usize, skips_rows: bool, outbox: &Outbox, pieces: &[String], keys: Option<&Layout>) -> Attempt<()> {
+        let (mut layout, mut batch, mut fault) = (None, Batch::default(), None);
+        let mut flush = |layout: Option<&Layout>, batch: &mut Batch| match batch.rows() {
+            0 => Ok(()),
+            _ => self.add(sink, skips_rows, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
+        };
+        let read = outbox.read(pieces, &mut |record| {
+            let (new, change) = Change::load(record).ok_or_else(unknown_format)?;
+            if batch.is_full() || new.is_some() && new != layout {
+                fault = flush(layout.as_ref(), &mut batch).err();
+            }
+            layout = new.or(layout.take());
+            batch.push(&if keys.is_some() { Change { values: change.key().into(), ..change } } else { change });
+            if fault.is_none() { Ok(()) } else { Err(Diagnostic::internal("a batch of rows was not written")) }
+        });
+        fault.map_or(Ok(()), Err)?;
+        read?;
+        flush(layout.as_ref(), &mut batch)
+    }
+
+    /// Applies what waits, and returns how many rows of each of the `sinks` were skipped.
+    pub fn finish(mut self, sinks: usize) -> Attempt<Vec<u64>> {
+        self.settle()?;
+        let mut refused = vec![0; sinks];
+        self.tables.iter().for_each(|table| refused[table.sink] += table.refused);
+        Ok(refused)
+    }
+
+    fn settle(&mut self) -> Attempt<()> {
+        for round in 1.. {
+            let has_moved = self.each(|table, connection| table.retry(connection, false))? || {
+                self.each(Table::detach)?;
+                self.tables.reverse();
+                let has_moved = self.each(|table, connection| table.retry(connection, true))?;
+                self.tables.reverse();
+                has_moved || self.sweep()?
+            };
+            let is_replaced = (!has_moved || round % CHAIN_ROUNDS == 0) && self.each(Table::replace)?;
+            if !has_moved && !is_replaced {
+                break;
+            }
+        }
+        // What is left fails again, with the server's reason.
+        std::mem::take(&mut self.sweeps).iter().try_for_each(|sweep| run_sweep(self.connection, sweep))?;
+        for table in self.tables.iter_mut().filter(|table| !table.waiting.is_empty()) {
+            if let Some(fault) = table.obstacle.take().filter(|_| !table.skips_rows) {
+                return Err(table.refusal(fault));
+            }
+            table.refused += std::mem::take(&mut table.waiting).len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any sweep was not blocked.
+    fn sweep(&mut self) -> Attempt<bool> {
+        let before = self.sweeps.len();
+        for at in (0..before).rev() {
+            match run_sweep(self.connection, &self.sweeps[at]) {
+                Err(fault) if fault.has_number(BLOCKED) => {}
+                done => drop(done.map(|()| self.sweeps.remove(at))?),
+            }
+        }
+        Ok(self.sweeps.len() < before)
+    }
+
+    fn each(&mut self, step: impl Fn(&mut Table, &mut Connection) -> Attempt<bool>) -> Attempt<bool> {
+        self.tables.iter_mut().try_fold(false, |any, table| Ok(step(table, self.connection)? || any))
+    }
+}
+
+fn run_sweep(connection: &mut Connection, (delete, keys): &(String, String)) -> Attempt<()> {
+    connection.execute(delete)?;
+    connection.execute(&format!("DROP TEMPORARY TABLE {keys}"))
+}

@@ -1,0 +1,458 @@
+//! What a sink checks and records in each transaction, so that its rows count once and the target is what it has left.
+//!
+//! | record | of | value |
+//! |---|---|---|
+//! | `checkpoint` | an exactly-once sink | the last checkpoint whose rows the table has, and the run that may add the next |
+//! | `commits` | an at-least-once sink | how many transactions it has committed |
+//! | `owner` | a table | the series, number and token of the run that may write |
+//! | `stamp` | a table of updates | the [`WriteStamp`] of the last write |
+//! | `rows` | a table of updates | when it was created, a hash of its greatest key, and when that was read |
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::sync::lock;
+use tiderace_connect::connect::outbox::Outbox;
+use tiderace_connect::connect::{
+    ACCEPT_LOSS, HeldPieces, JobRun, KnownTarget, RunCheckpoints, SinkCapabilities, TargetIdentity, WriteHistory, WriteStamp,
+};
+use tiderace_connect::table_files;
+
+use super::apply::Changes;
+use super::changes::{Batch, Layout};
+use super::records::{self, Record};
+use super::session::Session;
+use super::sink::Settings;
+use super::target::Target;
+use crate::client::{Attempt, Connection, Fault};
+
+/// Holds the count of commits at the last checkpoint, and the record that has it.
+const COMMITS_FILE: &str = "commits-1";
+/// A start doesn't wait for a server that is away, but outlasts deadlocks and an earlier run's rollback.
+const START_RETRIES: u64 = 5;
+/// In place of a hash, for an empty table.
+const NO_ROWS: &str = "-";
+
+fn mismatch(message: String) -> Fault {
+    Diagnostic::new(Code::CommitMismatch, message).into()
+}
+
+/// The checkpoints of one job that an exactly-once sink has published.
+pub struct Published {
+    pub outbox: Outbox,
+    record: Record,
+    /// The checkpoint that the run resumes from.
+    resumed: u64,
+}
+
+impl Published {
+    pub fn record(settings: &Settings, job: &str) -> Record {
+        Record::new(&settings.commit_table, job, &settings.name, "checkpoint")
+    }
+
+    fn new(settings: &Settings, checkpoints: &RunCheckpoints) -> Result<Self> {
+        let (outbox, record) = (Outbox::open(&checkpoints.folder)?, Self::record(settings, &checkpoints.job));
+        Ok(Self { outbox, record, resumed: checkpoints.version })
+    }
+
+    /// `run` is `None` for the checkpoints of another revision.
+    fn claim(&self, connection: &mut Connection, token: u64, run: Option<&JobRun>) -> Attempt<()> {
+        let sent = self.outbox.sent()?.min(self.resumed);
+        let (is_new, is_resync) = run.map_or((false, false), |run| (run.is_new_target(), run.is_resync()));
+        let found = self.record.lock(connection)?.filter(|[checkpoint, _]| !is_resync || *checkpoint >= sent);
+        let found = found.or((sent == 0 || is_new || is_resync).then_some([sent, token]));
+        let [checkpoint, _] = self.check(found, self.resumed)?;
+        self.record.store(connection, &format!("{checkpoint} {token}"))
+    }
+
+    /// Records checkpoint `version`, and returns whether its rows are still to be written.
+    fn advance(&self, connection: &mut Connection, token: u64, version: u64) -> Attempt<bool> {
+        // A start repeats the last two commits, so the database may have the one after this.
+        let [checkpoint, owner] = self.check(self.record.lock(connection)?, version.max(self.resumed))?;
+        if owner != token {
+            return Err(mismatch(format!("another process has taken over {}", self.record)));
+        }
+        self.record.store(connection, &format!("{} {token}", checkpoint.max(version))).map(|()| checkpoint < version)
+    }
+
+    fn check(&self, found: Option<[u64; 2]>, version: u64) -> Attempt<[u64; 2]> {
+        let (record, sent) = (&self.record, self.outbox.sent()?);
+        Err(mismatch(match found {
+            None => format!("there is no row {record}: it was deleted, or this is a different database"),
+            Some([checkpoint, _]) if checkpoint > version => format!(
+                "{record} has checkpoint {checkpoint}, but the job is at {version}: its checkpoint directory is an old copy, or a \
+                 second process is running"
+            ),
+            Some([checkpoint, _]) if checkpoint < sent => {
+                format!(
+                    "{record} has checkpoint {checkpoint}, but {sent} was committed: the database was restored to an earlier state"
+                )
+            }
+            Some(found) => return Ok(found),
+        }))
+    }
+}
+
+/// The transactions of an at-least-once sink. Their count shows whether one whose answer was lost has committed, and whether the
+/// database has lost some.
+struct Commits {
+    record: Record,
+    confirmed: AtomicU64,
+    /// `None` without checkpoints.
+    folder: Option<PathBuf>,
+    /// The count in [`COMMITS_FILE`].
+    stored: Mutex<Option<u64>>,
+}
+
+impl Commits {
+    /// Commits after the checkpoint may be missing, since the job repeats them.
+    fn claim(&self, connection: &mut Connection, settings: &Settings, is_resumed: bool) -> Attempt<()> {
+        let [found] = self.record.lock(connection)?.unwrap_or([0]);
+        let text =
+            self.folder.as_ref().filter(|_| is_resumed).map(|folder| table_files::read(folder, COMMITS_FILE)).transpose()?;
+        let stored = text.flatten().and_then(|text| text.strip_suffix(&format!(" {}", self.record))?.parse().ok()).unwrap_or(0);
+        if found < stored {
+            let error = Self::loss(settings, stored - found);
+            if settings.delivery.accepted_loss != Some(stored.to_string()) {
+                let hint = format!(
+                    "fill an empty table with a new checkpoint directory; or to go on without those rows, set '{ACCEPT_LOSS}' = '{stored}'"
+                );
+                return Err(error.hint(hint).into());
+            }
+            tracing::warn!(code = %error.code, "{}", error.message);
+        }
+        // The count skips the accepted loss, so that a later one has another name.
+        let count = if found < stored { stored + 1 } else { found };
+        self.confirmed.store(count, Ordering::Relaxed);
+        self.record.store(connection, &count.to_string())
+    }
+
+    /// Counts the transaction, and returns the count and whether its rows are still to be written.
+    fn advance(&self, connection: &mut Connection, settings: &Settings) -> Attempt<(u64, bool)> {
+        let ([found], confirmed) = (self.record.lock(connection)?.unwrap_or([0]), self.confirmed.load(Ordering::Relaxed));
+        if found < confirmed {
+            let hint = "restart the job, which writes the rows since its last checkpoint again";
+            return Err(Self::loss(settings, confirmed - found).hint(hint).into());
+        }
+        self.record.store(connection, &(confirmed + 1).to_string()).map(|()| (confirmed + 1, found == confirmed))
+    }
+
+    fn loss(Settings { table, .. }: &Settings, lost: u64) -> Diagnostic {
+        let message = format!(
+            "table {table} has lost rows: the database lacks {lost} of the job's commits, as after a restore or a failover"
+        );
+        Diagnostic::new(Code::CommitMismatch, message)
+    }
+}
+
+/// A sink in a run, on the worker that writes.
+pub struct Ledger {
+    settings: Arc<Settings>,
+    pub session: Arc<Session>,
+    pub target: Target,
+    pub published: Option<Published>,
+    commits: Option<Commits>,
+    owner: Option<Record>,
+    stamps: Option<(Record, Arc<WriteHistory>)>,
+    rows: Option<(Record, KnownTarget)>,
+    /// The version and pieces that wait for the session's other sinks.
+    pending: Mutex<Option<(u64, Vec<String>)>>,
+    held: HeldPieces,
+}
+
+/// One sink's rows of a checkpoint.
+struct Load<'a> {
+    ledger: &'a Ledger,
+    published: &'a Published,
+    pieces: &'a [String],
+    stamp: Option<WriteStamp>,
+}
+
+impl Ledger {
+    /// Checks the target and fences earlier runs. A start that fails leaves a running job alone.
+    pub fn claim(settings: &Arc<Settings>, run: &JobRun) -> Result<Arc<Self>> {
+        let Settings { address, table, commit_table, schema, key, delivery, .. } = &**settings;
+        let session = Session::of(run, &address.server);
+        let target = session.persist(0, |connection| Target::read(connection, table, schema, key))?;
+        let published = settings.checkpoints(run).map(|checkpoints| Published::new(settings, checkpoints)).transpose()?;
+        let generation = run.generation().filter(|_| published.is_some() || delivery.keeps_records);
+        let history = run.write_history().filter(|_| generation.is_some() && !key.is_empty());
+        let (name, label) = (table.to_string(), format!("table {table}"));
+        // No identity of a table outlasts an `ALTER TABLE`, so the record `rows` stands in.
+        let identity = TargetIdentity { id: String::new(), server: String::new(), storage: String::new(), partitions: 0 };
+        // A parent's delete may cascade before the job's own deletes arrive.
+        let known = match history.filter(|_| published.is_some() || target.parents.is_empty()) {
+            Some(_) => KnownTarget::load(run, &label, &identity, delivery.accepted_loss.as_deref())?,
+            None => None,
+        };
+        let this = Arc::new(Self {
+            commits: generation.filter(|_| published.is_none()).map(|generation| Commits {
+                record: Record::new(commit_table, &generation.job, &format!("{} {table}", settings.name), "commits"),
+                confirmed: AtomicU64::new(0),
+                folder: run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone()),
+                stored: Mutex::default(),
+            }),
+            owner: generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner")),
+            stamps: history
+                .filter(|_| delivery.keeps_records && (published.is_none() || run.has_updates()))
+                .map(|history| (Record::new(commit_table, history.job(), &name, "stamp"), history.clone())),
+            rows: history.map(|history| Record::new(commit_table, history.job(), &name, "rows")).zip(known),
+            settings: settings.clone(),
+            session,
+            target,
+            published,
+            pending: Mutex::default(),
+            held: HeldPieces::default(),
+        });
+        this.session.persist(START_RETRIES, |connection| {
+            if generation.is_some() || this.published.is_some() {
+                records::create(connection, commit_table)?;
+            }
+            let check_run = |connection: &mut Connection| this.check_order(run, connection, Record::peek);
+            this.session.transact(connection, check_run, |connection| this.take_over(connection, run))
+        })?;
+        if this.published.is_some() {
+            lock(&this.session.members).push(Arc::downgrade(&this));
+        }
+        this.store_commits().map(|()| this)
+    }
+
+    fn take_over(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
+        let (token, is_resumed) =
+            (self.session.token, run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0));
+        self.check_order(run, connection, Record::lock)?;
+        if let Some((record, generation)) = self.owner.as_ref().zip(run.generation()) {
+            record.store(connection, &format!("{} {} {token}", generation.series, generation.run))?;
+        }
+        let created = self.target.open(connection)?;
+        if run.has_updates() {
+            connection.execute(&format!("DELETE FROM {} WHERE FALSE", self.target.name))?;
+        }
+        self.published.as_ref().map_or(Ok(()), |published| published.claim(connection, token, Some(run)))?;
+        self.commits.as_ref().map_or(Ok(()), |commits| commits.claim(connection, &self.settings, is_resumed))?;
+        self.check_history(connection, run)?;
+        // A job without state writes all its rows again.
+        if is_resumed {
+            self.check_rows(connection, &created)?;
+        }
+        self.note(connection, &created, self.stamps.as_ref().map(|(_, history)| history.origin()))
+    }
+
+    /// Of several workers, a lower run gives up.
+    fn check_order(
+        &self,
+        run: &JobRun,
+        connection: &mut Connection,
+        read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
+    ) -> Attempt<()> {
+        let Some((record, own)) = self.owner.as_ref().zip(run.generation()) else { return Ok(()) };
+        let is_later = |[series, number, _]: [u64; 3]| series != 0 && series == own.series && number > own.run;
+        if read(record, connection)?.is_some_and(is_later) { Err(superseded(record)) } else { Ok(()) }
+    }
+
+    fn check_owner(
+        &self,
+        connection: &mut Connection,
+        read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
+    ) -> Attempt<()> {
+        let Some(record) = &self.owner else { return Ok(()) };
+        if read(record, connection)?.is_some_and(|[.., token]| token != self.session.token) {
+            Err(superseded(record))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Fails with TR-3203 if the table has rows that the volume doesn't account for.
+    fn check_history(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
+        let Settings { table, commit_table, key, delivery, .. } = &*self.settings;
+        let is_checked = self.owner.is_some() && delivery.keeps_records && !key.is_empty();
+        let Some(history) = run.write_history().filter(|_| is_checked) else { return Ok(()) };
+        let (label, mut is_stamped) = (format!("table {table}"), false);
+        for job in history.jobs() {
+            if let Some(stamp) = read_stamp(connection, &Record::new(commit_table, job, &table.to_string(), "stamp"))? {
+                history.check(job, stamp, &label)?;
+                is_stamped = true;
+            }
+        }
+        if run.has_updates() && !is_stamped && history.is_set_back() && self.target.has_row(connection, None)? {
+            history.check_unstamped(&label)?;
+        }
+        Ok(())
+    }
+
+    /// Fails with TR-3274 if the table was emptied, or was created again and lacks the key that was its greatest.
+    fn check_rows(&self, connection: &mut Connection, created: &str) -> Attempt<()> {
+        let Some((record, known)) = &self.rows else { return Ok(()) };
+        let Some([was_created, hash, id]) = record.lock::<String, 3>(connection)? else { return Ok(()) };
+        let is_same = was_created == created;
+        if hash != NO_ROWS && !self.target.has_row(connection, (!is_same).then_some(&hash))? {
+            known.report_loss(&id, if is_same { "it was emptied" } else { "it was emptied or created again" })?;
+        }
+        Ok(())
+    }
+
+    /// Precedes the rows of a transaction. Returns when the table was created.
+    fn before_write(&self, connection: &mut Connection) -> Attempt<String> {
+        let created = self.target.open(connection)?;
+        self.check_rows(connection, &created)?;
+        self.rows.as_ref().map_or(Ok(()), |(_, known)| known.note_write())?;
+        Ok(created)
+    }
+
+    /// Follows the rows of a transaction.
+    fn note(&self, connection: &mut Connection, created: &str, stamp: Option<WriteStamp>) -> Attempt<()> {
+        if let Some(((record, _), stamp)) = self.stamps.as_ref().zip(stamp)
+            && read_stamp(connection, record)? < Some(stamp)
+        {
+            record.store(connection, &stamp.to_string())?;
+        }
+        let Some((record, _)) = &self.rows else { return Ok(()) };
+        let (hash, [now]) = (self.target.last_key(connection)?, connection.row("SELECT floor(unix_timestamp(now(3)) * 1000)")?);
+        record.store(connection, &format!("{created} {} {now}", hash.as_deref().unwrap_or(NO_ROWS)))
+    }
+
+    /// Writes rows of an at-least-once sink.
+    pub fn write(&self, layout: &Layout, batch: &Batch) -> Result<()> {
+        let work = |connection: &mut Connection| {
+            self.check_owner(connection, Record::lock)?;
+            let (count, is_new) =
+                self.commits.as_ref().map_or(Ok((0, true)), |commits| commits.advance(connection, &self.settings))?;
+            if !is_new {
+                return Ok((count, 0));
+            }
+            let (created, mut changes) = (self.before_write(connection)?, Changes::new(connection)?);
+            changes.add(0, self.settings.skips_rows, layout, batch)?;
+            let refused = changes.finish(1)?[0];
+            self.note(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()))?;
+            Ok((count, refused))
+        };
+        let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
+            let (count, refused) =
+                self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)?;
+            self.commits.iter().for_each(|commits| commits.confirmed.store(count, Ordering::Relaxed));
+            Ok(refused)
+        })?;
+        self.settings.note_sent(batch.rows(), refused);
+        Ok(())
+    }
+
+    /// Call it before a checkpoint.
+    pub fn store_commits(&self) -> Result<()> {
+        let Some(Commits { record, confirmed, folder: Some(folder), stored }) = &self.commits else { return Ok(()) };
+        let mut stored = lock(stored);
+        let count = confirmed.load(Ordering::Relaxed);
+        if *stored != Some(count) {
+            table_files::write(folder, COMMITS_FILE, &format!("{count} {record}"))?;
+            *stored = Some(count);
+        }
+        Ok(())
+    }
+
+    /// The runtime hands each version to all sinks, one after the other, before the next. The last sink of the session commits for
+    /// all, so that readers see all tables as of one checkpoint, and foreign keys between them hold.
+    pub fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
+        self.held.release();
+        self.check_committed()?;
+        *lock(&self.pending) = Some((version, pieces.to_vec()));
+        let mut rest = self.members();
+        if !rest.iter().all(|member| lock(&member.pending).as_ref().is_some_and(|(of, _)| *of == version)) {
+            return Ok(());
+        }
+        let mut sorted = Vec::new();
+        while !rest.is_empty() {
+            // In a cycle any table may come first.
+            let root = rest.iter().position(|child| !rest.iter().any(|other| child.target.parents.contains(&other.target.name)));
+            let member = rest.remove(root.unwrap_or(0));
+            let pieces = lock(&member.pending).take().map(|(_, pieces)| pieces).filter(|pieces| !pieces.is_empty());
+            sorted.extend(pieces.map(|pieces| (member, pieces)));
+        }
+        let loads = sorted.iter().filter_map(|(ledger, pieces)| {
+            let stamp = ledger.stamps.as_ref().map(|(_, history)| history.published(version));
+            Some(Load { ledger, published: ledger.published.as_ref()?, pieces, stamp })
+        });
+        self.publish(version, &Vec::from_iter(loads), false)
+    }
+
+    /// Publishes what another revision of the job has left.
+    pub fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
+        let label = format!("table {}", self.target.name);
+        let stamp = self.stamps.as_ref().map(|(_, history)| history.left_by(&earlier.job, &label)).transpose()?;
+        let published = &Published::new(&self.settings, earlier)?;
+        self.publish(earlier.version, &[Load { ledger: self, published, pieces, stamp }], true)
+    }
+
+    /// Applies a checkpoint's rows in one transaction, unless the database has them.
+    fn publish(&self, version: u64, loads: &[Load<'_>], needs_claim: bool) -> Result<()> {
+        if loads.is_empty() {
+            return Ok(());
+        }
+        let work = |connection: &mut Connection| {
+            let mut new = Vec::new();
+            for (at, load) in loads.iter().enumerate() {
+                load.ledger.check_owner(connection, Record::lock)?;
+                if needs_claim {
+                    load.published.claim(connection, self.session.token, None)?;
+                }
+                if load.published.advance(connection, self.session.token, version)? {
+                    new.push((at, load, load.ledger.before_write(connection)?));
+                }
+            }
+            let mut changes = Changes::new(connection)?;
+            for (at, Load { ledger, published, pieces, .. }, _) in &new {
+                if SinkCapabilities::is_replacement(pieces) {
+                    changes.delete_others(*at, ledger.settings.skips_rows, &ledger.target, &published.outbox, pieces)?;
+                }
+                changes.add_pieces(*at, ledger.settings.skips_rows, &published.outbox, pieces)?;
+            }
+            let refused = changes.finish(loads.len())?;
+            new.iter().try_for_each(|(_, load, created)| load.ledger.note(connection, created, load.stamp)).map(|()| refused)
+        };
+        let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
+            self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)
+        })?;
+        loads.iter().zip(refused).try_for_each(|(load, refused)| {
+            load.ledger.settings.note_sent(Outbox::records(load.pieces), refused);
+            load.published.outbox.note_sent(version, load.pieces)
+        })
+    }
+
+    /// Whether the pieces wait for a later checkpoint. All sinks of the session give the same answer.
+    pub fn holds_back(&self, pieces: &[String]) -> Result<bool> {
+        if self.published.is_none() || self.members().iter().any(|member| member.settings.delivery.allows_partial_commits) {
+            return Ok(false);
+        }
+        self.held.hold(&self.settings.name, pieces).map(|()| true)
+    }
+
+    /// Removes what earlier runs wrote after the checkpoint.
+    pub fn remove_uncommitted(&self) -> Result<()> {
+        self.check_committed()?;
+        self.published.as_ref().map_or(Ok(()), |published| published.outbox.clear_except(&self.held.pieces()))
+    }
+
+    /// Fails if the last checkpoint still waits for another sink, as its rows would be lost.
+    fn check_committed(&self) -> Result<()> {
+        let Some((version, _)) = *lock(&self.pending) else { return Ok(()) };
+        Err(Diagnostic::internal(format!(
+            "checkpoint {version} was not passed to all sinks that commit together with {}",
+            self.target.name
+        )))
+    }
+
+    fn members(&self) -> Vec<Arc<Self>> {
+        lock(&self.session.members).iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+fn read_stamp(connection: &mut Connection, record: &Record) -> Attempt<Option<WriteStamp>> {
+    let words = record.lock::<String, 4>(connection)?;
+    words.map(|words| WriteStamp::parse(&words.join(" ")).ok_or(Fault::Malformed("stamp"))).transpose()
+}
+
+fn superseded(record: &Record) -> Fault {
+    let error = Diagnostic::new(Code::SinkFenced, format!("a later run has taken over {record}"));
+    error.hint("run only one instance of the job; if all its volumes were restored from a backup, delete that row").into()
+}

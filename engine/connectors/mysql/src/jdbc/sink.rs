@@ -1,0 +1,311 @@
+//! The sink: exactly once through the outbox, with a transaction for each checkpoint; or at least once, as rows come.
+//!
+//! With several workers it gets all rows on worker 0.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use arrow::datatypes::SchemaRef;
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::ids::Epoch;
+use tiderace_base::sync::lock;
+use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery};
+use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
+use tiderace_connect::connect::table_options::ON_ERROR;
+use tiderace_connect::connect::{
+    ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
+    SinkCapabilities, SinkRef, SinkWriter, TableSpec, TwoPhaseCommit,
+};
+
+use super::changes::{Batch, Change, Layout};
+use super::ledger::{Ledger, Published};
+use super::records;
+use super::session::Session;
+use super::url::{Address, TableName};
+use super::values::{Printer, print_row};
+use crate::catalog::Column;
+
+const COMMIT_TABLE: &str = "sink.commit-table";
+
+#[derive(Debug)]
+pub struct Settings {
+    /// The table's name in the job.
+    pub name: String,
+    pub address: Address,
+    pub table: TableName,
+    pub commit_table: TableName,
+    pub schema: SchemaRef,
+    pub key: Vec<usize>,
+    pub delivery: Delivery,
+    pub skips_rows: bool,
+    /// Rows that writers have taken, and the database hasn't confirmed.
+    unsent: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl Settings {
+    /// `None` unless the sink commits with them.
+    pub fn checkpoints<'a>(&self, run: &'a JobRun) -> Option<&'a RunCheckpoints> {
+        run.checkpoints.as_ref().filter(|_| self.delivery.is_exactly_once != Some(false))
+    }
+
+    pub fn note_sent(&self, rows: u64, refused: u64) {
+        // Rows from an earlier process were never counted.
+        self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
+        if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
+            tracing::warn!(sink = self.name, "MySQL has refused rows, and the job goes on without them");
+        }
+    }
+}
+
+pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
+    let ((address, table), options) = (super::locate(spec)?, spec.options);
+    if options.contains(DEAD_LETTER_TABLE) {
+        let error = options.invalid(DEAD_LETTER_TABLE, "is not supported for MySQL");
+        return Err(error.hint(format!("remove it; '{ON_ERROR}' = 'skip' drops and counts the rows that the server refuses")));
+    }
+    let commit_table = match options.text(COMMIT_TABLE) {
+        Some(_) => TableName::read(options, COMMIT_TABLE, &table.database)?,
+        None => TableName { database: table.database.clone(), table: "tiderace_commits".to_owned() },
+    };
+    let settings = Settings {
+        name: spec.name.to_owned(),
+        schema: spec.schema.clone(),
+        key: spec.primary_key.clone(),
+        delivery: Delivery::read(options)?,
+        skips_rows: options.text(ON_ERROR).is_some_and(|word| word.trim().eq_ignore_ascii_case("skip")),
+        unsent: AtomicU64::new(0),
+        refused: AtomicU64::new(0),
+        address,
+        table,
+        commit_table,
+    };
+    let target = format!("MySQL table '{}'", options.required("table-name")?);
+    Ok(Arc::new(Sink { settings: Arc::new(settings), target, run: Mutex::default() }))
+}
+
+#[derive(Clone, Default)]
+struct Run {
+    is_exactly_once: bool,
+    /// `None` on workers that don't write.
+    ledger: Option<Arc<Ledger>>,
+}
+
+struct Sink {
+    settings: Arc<Settings>,
+    target: String,
+    run: Mutex<Run>,
+}
+
+impl std::fmt::Debug for Sink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+impl Sink {
+    fn ledger(&self) -> Option<Arc<Ledger>> {
+        lock(&self.run).ledger.clone()
+    }
+}
+
+impl PlannedSink for Sink {
+    fn accepts(&self, mode: ChangelogMode) -> bool {
+        mode == ChangelogMode::Append || mode == ChangelogMode::Upsert && !self.settings.key.is_empty()
+    }
+
+    fn declare<'a>(&'a self, capabilities: &mut SinkCapabilities<'a>) {
+        capabilities.supports_workers = true;
+        capabilities.stores_by_key = true;
+        capabilities.updates_columns = true;
+        capabilities.needs_one_publisher = true;
+        capabilities.is_at_least_once = self.settings.delivery.is_exactly_once == Some(false);
+        capabilities.replaces_rows =
+            !capabilities.is_at_least_once && !self.settings.key.is_empty() && !self.settings.delivery.allows_partial_commits;
+        capabilities.shared_files = &[KnownTarget::FILE];
+        capabilities.two_phase_commit = Some(self);
+        capabilities.commit_recovery = Some(self);
+    }
+
+    fn target(&self) -> Option<String> {
+        Some(self.target.clone())
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        let settings = &self.settings;
+        settings.delivery.check(run)?;
+        settings.unsent.store(0, Ordering::Relaxed);
+        let ledger = (run.worker() == 0).then(|| Ledger::claim(settings, run)).transpose()?;
+        let merging = ledger.iter().flat_map(|ledger| ledger.target.merging_columns());
+        for Column { name, collation, .. } in merging.filter(|column| !column.collation.ends_with("_bin")) {
+            tracing::warn!(
+                sink = settings.name,
+                hint = "if the job may have such keys, alter the column to the collation utf8mb4_0900_bin",
+                "the collation {collation} of the key's column '{name}' may take different keys, such as 'a' and 'A', for one row"
+            );
+        }
+        *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), ledger };
+        Ok(())
+    }
+
+    fn end(&self) {
+        *lock(&self.run) = Run::default();
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        ConnectorStatus {
+            behind: Some(self.settings.unsent.load(Ordering::Relaxed)),
+            waits_for: self.ledger().and_then(|ledger| ledger.session.monitor.waits_for()),
+            counts: vec![("refused", self.settings.refused.load(Ordering::Relaxed))],
+        }
+    }
+
+    /// At least once, rows that block each other must share a transaction, too.
+    fn needs_one_writer(&self) -> bool {
+        self.ledger().is_some_and(|ledger| ledger.published.is_none() || ledger.target.merging_columns().next().is_some())
+    }
+
+    fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
+        let Some(ledger) = self.ledger() else { return Ok(Box::new(Idle)) };
+        let (layout, columns) = ledger.target.select(&schema);
+        Ok(Box::new(Writer {
+            settings: self.settings.clone(),
+            outbox: ledger.published.as_ref().map(|published| published.outbox.writer()),
+            ledger,
+            layout,
+            columns,
+            has_layout: false,
+            values: String::new(),
+            batch: Batch::default(),
+            flushed: Instant::now(),
+        }))
+    }
+}
+
+impl TwoPhaseCommit for Sink {
+    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
+        Ok(lock(&self.run).is_exactly_once)
+    }
+
+    fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
+        match self.ledger().filter(|ledger| ledger.published.is_some()) {
+            Some(ledger) => ledger.commit(version, pieces),
+            None => Outbox::refuse_unsent(pieces),
+        }
+    }
+
+    fn remove_uncommitted(&self) -> Result<()> {
+        self.ledger().map_or(Ok(()), |ledger| ledger.remove_uncommitted())
+    }
+
+    fn piece_bytes(&self, pieces: &[String]) -> u64 {
+        Outbox::bytes(pieces)
+    }
+
+    fn holds_back(&self, pieces: &[String]) -> Result<bool> {
+        self.ledger().map_or(Ok(false), |ledger| ledger.holds_back(pieces))
+    }
+}
+
+impl CommitRecovery for Sink {
+    fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
+        let settings = &self.settings;
+        let Some(checkpoints) = settings.checkpoints(run) else { return Ok(None) };
+        Session::of(run, &settings.address.server).persist(0, |connection| {
+            if !records::exists(connection, &settings.commit_table)? {
+                return Ok(None);
+            }
+            Ok(Published::record(settings, &checkpoints.job).peek(connection)?.map(|[checkpoint, _]: [u64; 2]| checkpoint))
+        })
+    }
+
+    fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
+        if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
+            return Ok(());
+        }
+        self.ledger().map_or_else(|| Outbox::refuse_unsent(pieces), |ledger| ledger.commit_earlier(earlier, pieces))
+    }
+}
+
+/// A writer of a worker that gets no rows.
+struct Idle;
+
+impl SinkWriter for Idle {
+    fn write(&mut self, _epoch: Epoch, _changes: &Changes) -> Result<()> {
+        Err(Diagnostic::internal("a sink got rows on a worker that doesn't publish"))
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
+struct Writer {
+    settings: Arc<Settings>,
+    ledger: Arc<Ledger>,
+    layout: Layout,
+    /// For each of the layout's columns, its field.
+    columns: Vec<(usize, Column)>,
+    /// `None`: changes go to `batch`, and from there to the server.
+    outbox: Option<OutboxWriter>,
+    /// Whether the outbox's piece has the layout.
+    has_layout: bool,
+    values: String,
+    batch: Batch,
+    flushed: Instant,
+}
+
+impl Writer {
+    fn flush(&mut self) -> Result<()> {
+        if self.batch.rows() > 0 {
+            self.flushed = Instant::now();
+            self.ledger.write(&self.layout, &self.batch)?;
+            self.batch.clear();
+        }
+        Ok(())
+    }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, Changes { rows, kinds }: &Changes) -> Result<()> {
+        let (key_count, zone) = (self.layout.key.len(), self.settings.address.zone);
+        let printers =
+            self.columns.iter().enumerate().map(|(place, (at, column))| Printer::of(rows, *at, column, zone, place < key_count));
+        let printers = printers.collect::<Result<Vec<_>>>()?;
+        let (key, others) = printers.split_at(key_count);
+        self.settings.unsent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
+        for row in 0..rows.num_rows() {
+            self.values.clear();
+            print_row(key, row, &mut self.values)?;
+            let (is_delete, key_bytes) = (kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete), self.values.len());
+            if !is_delete && !others.is_empty() {
+                self.values.extend((key_count > 0).then_some(','));
+                print_row(others, row, &mut self.values)?;
+            }
+            let change = Change { is_delete, key_bytes, values: self.values.as_str().into() };
+            match &mut self.outbox {
+                Some(outbox) if self.has_layout => change.store(&[], outbox)?,
+                Some(outbox) => change.store(&serde_json::to_vec(&self.layout).map_err(Diagnostic::internal)?, outbox)?,
+                None => self.batch.push(&change),
+            }
+            self.has_layout = true;
+        }
+        if self.batch.is_full() || self.batch.rows() >= self.settings.delivery.flush_rows { self.flush() } else { Ok(()) }
+    }
+
+    fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
+        if self.flushed.elapsed() >= self.settings.delivery.flush_interval { self.flush() } else { Ok(()) }
+    }
+
+    fn prepare(&mut self) -> Result<Vec<String>> {
+        self.flush()?;
+        self.ledger.store_commits()?;
+        self.has_layout = false;
+        self.outbox.as_mut().map_or(Ok(Vec::new()), OutboxWriter::prepare)
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.flush()
+    }
+}
