@@ -9,6 +9,7 @@ mod binlog;
 mod capture;
 mod catalog;
 mod client;
+mod describe;
 mod gtid;
 mod jdbc;
 mod offset;
@@ -37,5 +38,6 @@ const SPEC: ConnectorSpec = ConnectorSpec {
 pub fn register(connectors: Connectors) -> Connectors {
     let connector = Connector::new(&SPEC).of_running(options::RUNTIME_OPTIONS).upserts_if(options::is_upsert);
     let rules = EditRules::new(&[(OptionEffect::Location, &["database-name", "table-name"])]);
-    with_mysql(connectors, jdbc::connector()).with_connector(connector.with_edit_rules(rules))
+    let connector = connector.with_edit_rules(rules).listed_by(describe::list_captured);
+    with_mysql(connectors, jdbc::connector().listed_by(describe::list_jdbc)).with_connector(connector)
 }

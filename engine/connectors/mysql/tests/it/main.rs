@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod changes;
+mod describe;
 mod failures;
 mod jdbc;
 #[path = "../../../mongodb/tests/it/running.rs"]
