@@ -79,19 +79,23 @@ impl Published {
 
     fn check(&self, found: Option<[u64; 2]>, version: u64) -> Attempt<[u64; 2]> {
         let (record, sent) = (&self.record, self.outbox.sent()?);
-        Err(mismatch(match found {
-            None => format!("there is no row {record}: it was deleted, or this is a different database"),
-            Some([checkpoint, _]) if checkpoint > version => format!(
-                "{record} has checkpoint {checkpoint}, but the job is at {version}: its checkpoint directory is an old copy, or a \
-                 second process is running"
-            ),
+        let message = match found {
+            Some([checkpoint, _]) if checkpoint > version => {
+                return Err(mismatch(format!(
+                    "{record} has checkpoint {checkpoint}, but the job is at {version}: its checkpoint directory is an old copy, or \
+                     a second process is running"
+                )));
+            }
             Some([checkpoint, _]) if checkpoint < sent => {
                 format!(
                     "{record} has checkpoint {checkpoint}, but {sent} was committed: the database was restored to an earlier state"
                 )
             }
             Some(found) => return Ok(found),
-        }))
+            None => format!("there is no row {record}: it was deleted, or this is a different database"),
+        };
+        let hint = "check 'url'; or fill the job's tables again with `tiderace resync`";
+        Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
     }
 }
 
