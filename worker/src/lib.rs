@@ -18,12 +18,14 @@ mod legacy;
 mod output;
 mod query;
 mod reference;
+mod resync;
 mod run;
 mod savepoint;
 pub mod serve;
 mod serving;
 mod top;
 mod transfer;
+mod verify;
 mod workers;
 
 pub use cli::{exit, main_with_arguments};

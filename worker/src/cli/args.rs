@@ -86,6 +86,14 @@ pub(crate) enum Command {
     #[command(after_help = savepoint::HELP)]
     Savepoint(savepoint::SavepointArgs),
 
+    /// Read a job's sources again, or write its result again, and reconcile its targets
+    #[command(after_help = crate::resync::HELP)]
+    Resync(crate::resync::ResyncArgs),
+
+    /// Compare a job's targets with its result, and print the keys that differ
+    #[command(after_help = crate::verify::HELP)]
+    Verify(crate::verify::VerifyArgs),
+
     /// Run jobs on test input and compare their output with the expected rows
     #[command(after_help = help::TEST)]
     Test(TestArgs),
@@ -759,7 +767,7 @@ pub struct ManArgs {
 }
 
 /// Rejects URLs such as `s3://bucket` or `file:/data`, which would otherwise become a directory named `s3:` or `file:`.
-fn directory(accepts_s3: bool) -> impl TypedValueParser<Value = PathBuf> {
+pub(crate) fn directory(accepts_s3: bool) -> impl TypedValueParser<Value = PathBuf> {
     let is_scheme = |text: &str| {
         text.starts_with(|c: char| c.is_ascii_alphabetic())
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
@@ -806,7 +814,7 @@ fn share_delay(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|delay| delay.as_secs() >= 3).ok_or_else(|| "expected at least 3s".to_owned())
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let duration = tiderace_engine::connect::parse_duration(text).filter(|duration| !duration.is_zero());
     duration.ok_or_else(|| "expected a duration such as '10 s' or '500ms'".to_owned())
 }

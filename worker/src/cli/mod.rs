@@ -64,6 +64,8 @@ impl Console {
             Command::Explain(arguments) => self.explain(&arguments),
             Command::Diff(arguments) => diff::run(self, &arguments),
             Command::Savepoint(arguments) => savepoint::run(self, &arguments),
+            Command::Resync(arguments) => crate::resync::run(self, &arguments),
+            Command::Verify(arguments) => crate::verify::run(self, &arguments),
             Command::Test(arguments) => job_test::run(self, &arguments),
             Command::Serve(arguments) => {
                 let from_file = arguments.config.as_deref().map(|path| config_file::with_file(path, args::process_arguments()));

@@ -144,7 +144,11 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
     reports.extend(job.skipped.iter().cloned());
     report::print(session, &reports);
     let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
-    if !session.arguments.repair || differing.is_empty() || !request_repair(session, job, &differing)? {
+    if !session.arguments.repair || differing.is_empty() {
+        return Ok(reports);
+    }
+    let refused = |error| session.console.refuse_alone(session.given.secrets.redact_diagnostic(error));
+    if request_repair(session, job, &differing).map_err(refused) != Ok(true) {
         return Ok(reports);
     }
     let repaired = differing.clone();

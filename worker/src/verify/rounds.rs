@@ -75,7 +75,7 @@ impl Patience {
 pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[usize]) -> Result<Vec<TableReport>, Diagnostics> {
     let (mut reports, mut targets) = (Vec::new(), Vec::new());
     for table in chosen.iter().map(|at| &job.tables[*at]) {
-        session.tick(|| format!("looking up the columns of `{}`", table.name))?;
+        session.tick(|| format!("looked up the columns of {} of {}", reports.len(), counted(chosen.len() as u64, "target")))?;
         let mut report = TableReport::new(&table.name);
         let target = Target::open(table).map_err(|error| report.fail(session, error)).ok();
         report.notes.extend(target.iter().flat_map(Target::notes));
@@ -90,7 +90,8 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         let open = Vec::from_iter(open.map(|(at, target)| (target, collector(at, target, &sorter, &wanted[at]))));
         expected::read(session, job, &Vec::from_iter(open.iter().map(|(target, collector)| (target.table, collector))))?;
         let mut scopes = vec![Scope::None; chosen.len()];
-        for (target, collector) in &open {
+        for (at, (target, collector)) in open.iter().enumerate() {
+            session.tick(|| format!("read {at} of {}", counted(open.len() as u64, "target")))?;
             match target.read(session, collector) {
                 Ok(()) => scopes[collector.table] = target.table.scope,
                 Err(error) => reports[collector.table].fail(session, error),

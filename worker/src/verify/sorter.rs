@@ -142,7 +142,11 @@ mod tests {
             let (mut sorter, mut sorted) = (Sorter::new(memory_bytes), Vec::new());
             sorter.extend(records.iter().copied()).unwrap();
             assert!(sorter.records.capacity() * 32 <= memory_bytes);
-            sorter.drain(|record| Ok(sorted.extend([record]))).unwrap();
+            let keep = |record| {
+                sorted.push(record);
+                Ok(())
+            };
+            sorter.drain(keep).unwrap();
             sorted
         });
         records.sort_unstable();

@@ -139,6 +139,7 @@ impl<'t> Target<'t> {
             stall.check(rows, &what)?;
             session.tick(|| match source.planned().status().waits_for {
                 Some(reason) => format!("{what} is waiting for {reason}"),
+                None if rows == 0 => format!("reading {what}"),
                 None => format!("read {} of {what}", counted(rows, "row")),
             })?;
         }

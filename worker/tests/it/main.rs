@@ -32,6 +32,8 @@ mod text_files;
 mod times;
 mod top;
 mod user_functions;
+#[cfg(feature = "postgres")]
+mod verify;
 mod workers;
 
 use std::io::Write;

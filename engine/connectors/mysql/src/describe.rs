@@ -136,6 +136,8 @@ fn field([_, name, kind, full_type, precision, scale, charset, is_nullable, _]: 
         _ if Form::of_charset(charset)? == Form::Bytes => DataType::BinaryView,
         _ => DataType::Utf8View,
     };
-    let field = Field::new(name, data_type, is_nullable == "YES");
+    // `tiderace verify` must know how the server changes a value.
+    let field = Field::new(name, data_type, is_nullable == "YES")
+        .with_metadata([("tiderace.database-type".to_owned(), kind.clone())].into());
     Some(if matches!(field.data_type(), DataType::Timestamp(..)) { with_time_digits(field, scale) } else { field })
 }

@@ -170,6 +170,7 @@ fn field(name: &str, kind: &str, modifier: i32, dimensions: usize) -> Field {
         data_type = DataType::new_list(data_type, true);
     }
     let has_digits = matches!(data_type, DataType::Time64(_) | DataType::Timestamp(..));
-    let field = Field::new(name, data_type, true);
+    // `tiderace verify` must know how the server changes a text.
+    let field = Field::new(name, data_type, true).with_metadata([("tiderace.database-type".to_owned(), kind.to_owned())].into());
     if has_digits { with_time_digits(field, u8::try_from(modifier).unwrap_or(TIME_DIGITS_MAX)) } else { field }
 }
