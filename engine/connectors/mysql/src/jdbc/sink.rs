@@ -74,7 +74,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         schema: spec.schema.clone(),
         key: spec.primary_key.clone(),
         delivery: Delivery::read(options)?,
-        skips_rows: options.text(ON_ERROR).is_some_and(|word| word.trim().eq_ignore_ascii_case("skip")),
+        skips_rows: options.choice(ON_ERROR, &["fail", "skip"])? == Some("skip"),
         unsent: AtomicU64::new(0),
         refused: AtomicU64::new(0),
         address,

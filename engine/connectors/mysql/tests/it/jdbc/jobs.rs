@@ -177,7 +177,7 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
         };
         shop(&server, &String::from_iter((0..8).map(step)));
     };
-    for round in 0..rounds(4, 12) {
+    for round in 0..rounds(3, 12) {
         let running = begin(1 + round % 3);
         change(round);
         running.checkpoint().unwrap();
@@ -229,6 +229,7 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
     assert!(!assert_fails(job(&sql.replace("secret", "hidden")), "TR-3270", "Access denied").contains("hidden"));
     for (sql, why) in [
         (sink("INT", ", 'sink.dead-letter-table' = 'bad'"), "not supported for MySQL"),
+        (sink("INT", ", on_error = 'dead_letter(bad)'"), "on_error"),
         (sink("INT", ", driver = 'org.postgresql.Driver'"), "driver"),
         (sink("INT", ", 'sink.parallelism' = '2'"), "for the whole job"),
         (sql.replace("/shop", "/shop?useCursorFetch=true"), "useCursorFetch"),

@@ -11,7 +11,8 @@ use crate::server::Server;
 fn start() -> Option<Server> {
     let server = Server::start()?;
     server.sql(
-        "CREATE USER writer IDENTIFIED BY 'secret'; GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON shop.* TO writer;
+        "ALTER DATABASE shop CHARACTER SET utf8mb4;
+         CREATE USER writer IDENTIFIED BY 'secret'; GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON shop.* TO writer;
          SET PERSIST sql_mode = '', PERSIST time_zone = '+05:00', PERSIST autocommit = 0, PERSIST init_connect = 'SET NAMES latin1'",
     );
     Some(server)
