@@ -236,6 +236,8 @@ impl Notice {
     pub const OUTPUT_MISSING: &str = "OutputMissing";
     /// A view that a role may read cannot be queried.
     pub const VIEW_NOT_SERVED: &str = "ViewNotServed";
+    /// The tables of a copied database have changed, so the workers need another start order.
+    pub const TABLES_CHANGED: &str = "TablesChanged";
 }
 
 /// `POST /v1/slots:drop`: drops the replication slots of a job that is being deleted with its working directory.

@@ -20,6 +20,7 @@ pub mod resync;
 mod run;
 mod runner;
 mod stop;
+mod tables;
 
 pub use events::Events;
 pub use options::{checkpoint_location, checkpoint_options, job_options};
@@ -27,6 +28,7 @@ pub use restore::{Restore, StatePolicy, check_needs_no_restore};
 pub use run::{Run, RunEnd};
 pub use runner::Runner;
 pub use stop::{Stop, StopSignal};
+pub use tables::TableWatch;
 use tiderace_base::error::{Diagnostic, Diagnostics};
 
 /// For a caller that reports one error.

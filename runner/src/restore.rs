@@ -28,6 +28,8 @@ pub struct Restore {
     pub planner: Planner,
     pub migration: Migration,
     pub verdicts: Vec<OperatorVerdict>,
+    /// How the tables of copied databases have changed.
+    pub changes: Vec<String>,
     pub working: WorkingDirectory,
     /// The requests in the directory when the job was planned.
     resync: Vec<ResyncRequest>,
@@ -52,12 +54,16 @@ impl Restore {
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
         (options.allow_dropped_state, options.is_savepoint) = (allow_dropped_state, savepoint.is_some());
         options.resync = crate::resync::read(working.path())?;
-        let planned = planner.plan_restore(sql, fresh, stored, &options)?;
+        options.lists_tables = true;
+        let mut planned = planner.plan_restore(sql, fresh, stored, &options)?;
         planned.check(&options)?;
-        let verdicts = planned.verdicts.clone();
+        let (verdicts, changes) = (planned.verdicts.clone(), std::mem::take(&mut planned.changes));
         let (plan, migration) = planned.into_parts();
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
-        Ok((Self { planner, migration, verdicts, working, resync: options.resync, sql: sql.to_owned(), own, savepoint }, plan))
+        Ok((
+            Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), own, savepoint },
+            plan,
+        ))
     }
 
     /// The local directory of the job's checkpoints.
@@ -98,9 +104,11 @@ impl Restore {
 
 /// Refuses a job that will run without [`Restore`] or a start order, if only these can do what it asks for.
 pub fn check_needs_no_restore(plan: &JobPlan) -> Result<()> {
-    if plan.resync_requests().is_empty() {
-        return Ok(());
-    }
-    Err(Diagnostic::new(Code::CheckpointUnsupported, "the setting 'resync' needs checkpoints")
-        .hint("set 'checkpoint.directory' or spec.storage; `tiderace serve` also needs a start order"))
+    let what = match (plan.resync_requests().is_empty(), plan.table_check()) {
+        (true, None) => return Ok(()),
+        (_, Some(_)) => "CREATE DATABASE … AS DATABASE",
+        (false, None) => "the setting 'resync'",
+    };
+    Err(Diagnostic::new(Code::CheckpointUnsupported, format!("{what} needs checkpoints"))
+        .hint("pass --checkpoint-dir, or set 'checkpoint.directory' or spec.storage; `tiderace serve` also needs a start order"))
 }

@@ -15,6 +15,7 @@
 //! | `normalize` | **stage 2**: one form for each construct; rejects unsupported clauses |
 //! | `settings` | `SET`, editions, plan versions, the definition that checkpoints store |
 //! | `diagnostics` | translates and locates errors; records the trace |
+//! | `databases` | the tables that one statement copies from a database |
 //! | `qualify` | catalogs, qualified names and OPTIONS hints to plain tables |
 //! | `catalog` | tables, views and sinks by name |
 //! | `user_functions` | calls of modules, Rust functions and compiled SQL bodies |
@@ -42,6 +43,7 @@ mod batch;
 mod bind;
 pub mod catalog;
 mod compile;
+mod databases;
 mod diagnostics;
 mod edit;
 mod explain;

@@ -3,6 +3,7 @@
 //! Everything is planned before anything is opened: a job that cannot run as written is rejected here, with all its errors.
 
 pub use crate::batch::view_query::ViewQuery;
+pub use crate::edit::databases::TableCheck;
 pub use crate::edit::{OperatorVerdict, PreviousJob, RestoreOptions, RestorePlan, Verdict};
 pub use crate::explain::ExplainFormat;
 pub use crate::explain::analyze::Analysis;

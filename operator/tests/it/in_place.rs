@@ -1,6 +1,7 @@
 //! Rescales that keep the workers' pods.
 
 use serde_json::{Value, json};
+use tiderace_crds::admin::Notice;
 
 use crate::api_server::{ApiServer, Fault};
 use crate::operator::{World, condition};
@@ -45,6 +46,26 @@ async fn pods_that_stay_are_kept_with_volumes_and_with_a_bucket() {
             assert_eq!(worker_claims(&world).len(), replicas);
         }
         assert_eq!(status(&world)["restarts"]["count"], failures, "an old restart is no new failure");
+    }
+}
+
+#[tokio::test]
+async fn changed_tables_get_a_new_order_in_the_same_pods() {
+    for replicas in [1, 3] {
+        let mut world = new_world();
+        world.server.state().workers.rescale_in_place = true;
+        start(&mut world, json!({"replicas": replicas})).await;
+        let (pods, before) = (pod_uids(&world.server), status(&world));
+        let notice = Notice { condition: Notice::TABLES_CHANGED.to_owned(), message: "table `t` is new".to_owned() };
+        world.server.state().workers.notices = (vec![notice], 1);
+        world.until("another epoch", |server| job(server)["status"]["epoch"] != before["epoch"]).await;
+        world.server.state().workers.notices = (Vec::new(), 2);
+        let has_new_order = |job: Value| job["status"]["state"]["order"]["id"] != before["state"]["order"]["id"];
+        world.until("it runs again", |server| is_running(server) && has_new_order(job(server))).await;
+        world.passes(20).await;
+        let after = status(&world);
+        assert_eq!((pod_uids(&world.server), &after["restarts"], lineage(&world)), (pods, &before["restarts"], 1));
+        assert_eq!(after["epoch"].as_u64(), before["epoch"].as_u64().map(|epoch| epoch + 1));
     }
 }
 

@@ -158,7 +158,7 @@ impl Starting<'_> {
     fn planner_of(&self, start: &StartRecord, stored: &StoredCheckpoint) -> Result<Planner, Diagnostic> {
         let planner = start.with_rules(&self.planner)?;
         Ok(match stored.record() {
-            Some(record) if start.started.order_id == self.order.id => planner.stored_modules(record),
+            Some(record) if start.started.order_id == self.order.id => planner.stored_modules(record).stored_tables(record),
             _ => planner,
         })
     }
@@ -367,7 +367,9 @@ impl Starting<'_> {
         if !started.dropped.is_empty() && self.moves_slot_of(replaced) {
             started.advice = Some(SLOT_RESET_ADVICE.to_owned());
         }
-        let planned = self.planner.plan_restore(self.sql, self.planner.plan(self.sql), None, &RestoreOptions::default())?;
+        let mut options = RestoreOptions::default();
+        options.lists_tables = true;
+        let planned = self.planner.plan_restore(self.sql, self.planner.plan(self.sql), None, &options)?;
         let folder = self.new_folder(planned.plan.identity());
         let gathered = volumes.gather(&folder)?;
         // In a bucket the empty state is staged like any other, and replaces the old one with its first checkpoint.
@@ -467,6 +469,9 @@ impl Starting<'_> {
     fn plan(&self, planner: &Planner, stored: &StoredCheckpoint, is_savepoint: bool) -> Result<RestorePlan, Diagnostics> {
         let mut options = RestoreOptions::default();
         (options.previous, options.is_savepoint) = (self.previous.clone(), is_savepoint);
+        // Other workers may have resumed by themselves from a checkpoint of this order, with its tables.
+        let start = stored.record().map(StartRecord::of).transpose()?.flatten();
+        options.lists_tables = self.shape.workers == 1 || start.is_none_or(|start| start.started.order_id != self.order.id);
         planner.plan_restore(self.sql, planner.plan(self.sql), Some(stored), &options).map_err(|errors| {
             let is_unknown = |error: &Diagnostic| error.code == Code::CheckpointMismatch && stored.record().is_none();
             let hint = "apply the manifest that wrote the checkpoint, let it run until its next checkpoint, then make the change";
@@ -490,6 +495,9 @@ impl Starting<'_> {
         let (from, to) = (stored.shape(), self.shape);
         if (from.workers, from.cores) != (to.workers, to.cores) {
             started.message += &format!(", rescaled from {from} to {to}");
+        }
+        if let Some(first) = planned.changes.first() {
+            started.message += &format!("; {first}");
         }
         if !self.absent.is_empty() {
             started.message += &format!(", without {}", workers_text(&self.absent));
@@ -533,6 +541,8 @@ impl Starting<'_> {
         // Otherwise the other workers would plan by other rules, or for no stored state.
         let can_plan_again = !started.is_committed && discarded.is_none();
         let (plan, mut migration): (_, Migration) = planned.into_parts();
+        // They would also plan for the checkpoint's tables.
+        let can_plan_again = can_plan_again && plan.table_check().is_none();
         // A conversion that is refused must be so here, while another state can still be chosen.
         let has_fallback = self.order.state != StatePolicy::Keep && fetch_savepoint.is_none();
         let can_plan_again = can_plan_again && !(has_fallback && migration.converts());

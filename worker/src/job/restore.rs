@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
-use tiderace_engine::plan::{JobPlan, Planner, PreviousJob, Verdict};
+use tiderace_engine::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, Verdict};
 use tiderace_engine::runtime::remote::WorkingDirectory;
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint, Target};
 use tiderace_engine::runtime::savepoint::{RestoreMode, Savepoint};
@@ -106,7 +106,14 @@ impl Starting<'_> {
             } else if from != to {
                 console.info(&format!("changing maxParallelism from {} to {}", from.max_parallelism, to.max_parallelism));
             }
-            for one in restore.verdicts.iter().filter(|one| one.verdict != Verdict::Keep && !one.is_inherited) {
+            restore.changes.iter().for_each(|change| console.info(change));
+            // What a changed table means for its operators is no news.
+            let is_told = |one: &&OperatorVerdict| match one.verdict {
+                Verdict::Keep => false,
+                Verdict::Partial | Verdict::Dropped => true,
+                _ => restore.changes.is_empty(),
+            };
+            for one in restore.verdicts.iter().filter(|one| !one.is_inherited).filter(is_told) {
                 console.info(&given.secrets.redact(&format!("edit: {} `{}`: {}", one.verdict, one.name, one.reason)));
             }
         }

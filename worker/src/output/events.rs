@@ -17,8 +17,9 @@ use super::layout::printable;
 /// Further events are counted until the queue is read.
 const QUEUED_MAX: usize = 256;
 /// The longest prefix applies. Our crates that aren't listed are connectors, or log nothing.
-const TARGETS: [(&str, LevelFilter); 15] = [
+const TARGETS: [(&str, LevelFilter); 16] = [
     ("tiderace_", LevelFilter::INFO),
+    ("tiderace_runner::tables", LevelFilter::WARN),
     ("tiderace_access", LevelFilter::WARN),
     ("tiderace_pgwire", LevelFilter::WARN),
     ("tiderace_views", LevelFilter::WARN),

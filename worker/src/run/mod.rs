@@ -134,6 +134,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     // Before the restore, which counts only once the job has taken a checkpoint.
     let signals = restarts.signals();
     let prepare = |restore: &Restore| {
+        restarts.watch(&plan)?;
         let target = restore.target(&plan, &options, None)?;
         let prepared = starting.prepare(restore, &plan, &target)?;
         restore.stored().into_iter().for_each(|stored| console.info(&resume_note(stored, &prepared, has_queries)));
@@ -151,6 +152,8 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Ok((_, None)) => return Exit::Success,
         Err(error) => return console.refuse_alone(error),
     };
+    let has_failed_unasked = matches!(end, RunEnd::Failed(_)) && !stop.is_requested();
+    has_failed_unasked.then(|| restarts.after_failure(&plan)).flatten().iter().for_each(|why| console.info(why));
     let aborted_by = watch.aborted_by();
     let (ending, failure) = match end {
         RunEnd::Finished => (Ending::Finished, None),
@@ -166,7 +169,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     drop(target.as_ref().map(discard));
     events.take().iter().for_each(|text| console.info(text));
     if restarts.is_due() {
-        failure.iter().for_each(|error| console.info(&given.secrets.redact(&error.message)));
+        failure.iter().filter(|_| !has_failed_unasked).for_each(|error| console.info(&given.secrets.redact(&error.message)));
         return Exit::Success;
     }
     for (_, slot) in Slots::of(&plan.graph).taken() {

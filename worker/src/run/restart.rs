@@ -1,15 +1,19 @@
 //! Starts the job of `tiderace run` again from its final checkpoint, when that must be planned anew.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use tiderace_runner::Restore;
+use tiderace_engine::error::Result;
+use tiderace_engine::plan::JobPlan;
+use tiderace_runner::{Restore, TableWatch};
 
 use crate::cli::args::RunArgs;
 use crate::cli::exit::Exit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The next start says how.
+const CHANGED: &str = "tables have changed";
 
 /// What outlasts the starts of one command.
 #[derive(Default)]
@@ -17,6 +21,7 @@ pub(crate) struct Restarts {
     signals: OnceCell<Option<Receiver<u8>>>,
     checked: Cell<Option<Instant>>,
     is_due: Cell<bool>,
+    tables: RefCell<Option<TableWatch>>,
 }
 
 impl Restarts {
@@ -37,14 +42,26 @@ impl Restarts {
         self.signals.get_or_init(super::listen).as_ref()
     }
 
+    /// Call it before each start.
+    pub fn watch(&self, plan: &JobPlan) -> Result<()> {
+        TableWatch::start(plan).map(|watch| drop(self.tables.replace(watch)))
+    }
+
     /// Call it often while the job runs. An answer tells the user why the job must now be drained.
     pub fn poll(&self, restore: Option<&Restore>) -> Option<String> {
-        if self.checked.get().is_some_and(|time| time.elapsed() < CHECK_INTERVAL) {
-            return None;
-        }
-        self.checked.set(Some(Instant::now()));
-        self.is_due.set(restore?.has_new_requests());
-        self.is_due().then(|| "restarting: requested by `tiderace resync`".to_owned())
+        let is_time = self.checked.get().is_none_or(|time| time.elapsed() >= CHECK_INTERVAL);
+        is_time.then(|| self.checked.set(Some(Instant::now())));
+        let request = (is_time && restore?.has_new_requests()).then_some("requested by `tiderace resync`");
+        self.begin(request.or_else(|| self.tables.borrow().as_ref()?.change().and(Some(CHANGED))))
+    }
+
+    /// Call it when the job has failed. An answer tells the user why another start may succeed.
+    pub fn after_failure(&self, plan: &JobPlan) -> Option<String> {
+        self.begin(TableWatch::check(plan).and(Some(CHANGED)))
+    }
+
+    fn begin(&self, why: Option<&str>) -> Option<String> {
+        why.map(|why| format!("restarting: {why}")).inspect(|_| self.is_due.set(true))
     }
 
     pub fn is_due(&self) -> bool {

@@ -196,6 +196,7 @@ impl<'a> Launch<'a> {
             return Ok(Exit::Success);
         }
         let signals = restarts.signals();
+        restarts.watch(&self.plan)?;
         copies::remove_unwanted(self.restore.directory(), self.copies)?;
         let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape, self.stored_workers)?;
         // A worker's folder without the record would count as damage.
@@ -215,6 +216,9 @@ impl<'a> Launch<'a> {
         self.announce(&supervisor, &directory);
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, restarts, resumed);
+        if matches!(outcome, Outcome::Failed(_)) && !supervisor.is_stopping {
+            restarts.after_failure(&self.plan).iter().for_each(|why| console.info(why));
+        }
         let progress = supervisor.progress();
         if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, signals)
             && self.listen.is_some()

@@ -17,6 +17,8 @@ pub const MYSQL: &str = "jdbc:mysql://";
 pub const FENCING: &str = "sink.fencing";
 /// The option that names a table for rejected rows.
 pub const DEAD_LETTER_TABLE: &str = "sink.dead-letter-table";
+/// The option that lets a sink create and alter its table.
+pub const SCHEMA_EVOLUTION: &str = "sink.schema-evolution";
 /// The Java classes of PostgreSQL, and then those of MySQL.
 pub const DRIVERS: &[&str] = &["org.postgresql.Driver", "com.mysql.cj.jdbc.Driver", "com.mysql.jdbc.Driver"];
 const GUARANTEE: &str = "sink.delivery-guarantee";
@@ -41,6 +43,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         .doc("With at-least-once delivery and a primary key, reject late writes of earlier runs. With either guarantee, refuse to go back to a state that is older than the table's updates. With at-least-once delivery, notice lost commits."),
     OptionSpec::new(ACCEPT_LOSS, Text)
         .doc("Lets a sink go on although its table was created again, or has lost at-least-once commits. TR-3274 gives the value, which accepts only that loss."),
+    OptionSpec::new(SCHEMA_EVOLUTION, Bool).default("false")
+        .doc("Create the table if it is missing, add the columns that it lacks, and widen their types."),
     OptionSpec::new(DEAD_LETTER_TABLE, Text)
         .doc("A table in the same PostgreSQL database that receives rejected rows; created if missing."),
     OptionSpec::new("sink.buffer-flush.max-rows", Integer).default("0")
@@ -66,6 +70,7 @@ const RUNTIME_OPTIONS: &[&str] = &[
     PARTIAL_COMMITS,
     FENCING,
     DEAD_LETTER_TABLE,
+    SCHEMA_EVOLUTION,
 ];
 
 /// The spec of a crate that plans tables with these functions.

@@ -3,7 +3,8 @@
 use crate::error::{Code, Diagnostic, Result};
 use crate::state::RowFormat;
 
-const HINT: &str = "set REPLICA IDENTITY FULL on the table, then take a new snapshot: start with a new checkpoint directory";
+const HINT: &str =
+    "set REPLICA IDENTITY FULL on the table, then take a new snapshot: use `tiderace resync`, or a new checkpoint directory";
 
 /// Where an upsert marks the values that it lacks; see [`UNCHANGED`](crate::connect::UNCHANGED).
 #[derive(Clone, Debug, PartialEq, Eq)]

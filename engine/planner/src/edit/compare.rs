@@ -105,6 +105,8 @@ pub(super) struct Stored {
     pub resynced: BTreeSet<ResyncRequest>,
     /// See [`RestoreOptions::resync`](super::RestoreOptions::resync).
     pub requested: Vec<ResyncRequest>,
+    /// The tables whose rows came from a table of a copied database that is gone.
+    pub ended: BTreeSet<String>,
 }
 
 impl Stored {
@@ -287,11 +289,13 @@ impl Comparison<'_> {
         let left: Vec<&Entry> = self.old.entries().filter(|old| !succeeded.contains(&old.node) && !old.is_repeated).collect();
         let derivable = if left.is_empty() { BTreeSet::new() } else { self.derivable() };
         let is_replaced = |old: &Entry| self.new.entries().any(|new| self.decisions[&new.node].replays && new.shares_output(old));
+        let is_ended = |old: &Entry| !old.outputs.is_empty() && old.outputs.iter().all(|table| self.stored.ended.contains(table));
         let (mut verdicts, mut removes_sinks) = (Vec::new(), false);
         for old in left {
             let has_table =
                 |new: &Entry| new.descriptor.class == old.descriptor.class && new.descriptor.table == old.descriptor.table;
             let decision = match old.descriptor.class {
+                _ if is_ended(old) => continue,
                 Class::Sink => {
                     removes_sinks = true;
                     if !self.is_unpublished(old) || self.new.entries().any(has_table) {

@@ -8,6 +8,7 @@ mod backfill;
 mod choices;
 mod columns;
 mod compare;
+pub(crate) mod databases;
 mod delta_joins;
 mod descriptor;
 mod flow;
@@ -70,6 +71,8 @@ pub struct RestoreOptions {
     pub is_savepoint: bool,
     /// Requests beside those of the job's settings. Those for tables that the job doesn't have are ignored.
     pub resync: Vec<ResyncRequest>,
+    /// Whether to ask the databases that the job copies for their tables, which is I/O. Otherwise it keeps the checkpoint's.
+    pub lists_tables: bool,
 }
 
 /// What happens to the state of a source, an operator or a sink.
@@ -151,6 +154,8 @@ pub struct RestorePlan {
     pub plan: JobPlan,
     /// Sources, stateful operators and sinks in the order of the plan, then what is dropped.
     pub verdicts: Vec<OperatorVerdict>,
+    /// How the tables of copied databases have changed since the checkpoint.
+    pub changes: Vec<String>,
     migration: Migration,
     removes_sinks: bool,
 }

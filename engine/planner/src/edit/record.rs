@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::outline::Outline;
 use super::redact::{Redacted, redact};
 use crate::connect::Secrets;
+use crate::databases::tables::CopiedDatabases;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
@@ -42,6 +43,9 @@ pub(super) struct JobRecord {
     /// The requests that the job had at its start, all of which it has begun to follow.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub resynced: BTreeSet<ResyncRequest>,
+    /// The tables that it copies with `CREATE DATABASE … AS DATABASE`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub databases: CopiedDatabases,
     edition: u32,
     plan_version: u32,
     pub cores: usize,
@@ -102,6 +106,7 @@ impl JobRecord {
             may_have_skipped: false,
             former_targets: Vec::new(),
             resynced: BTreeSet::new(),
+            databases: planner.databases.clone(),
             edition: match job.edition() {
                 Edition::First => 1,
                 Edition::Second => 2,
@@ -203,7 +208,7 @@ impl JobRecord {
             .edition(edition)
             .version(version);
         planner.inherited = self.inherited();
-        planner.functions.modules = self.modules.clone();
+        (planner.functions.modules, planner.databases) = (self.modules.clone(), self.databases.clone());
         let mut job = planner.plan(&self.sql)?;
         job.incomplete = self.incomplete();
         if !self.describes(&job) {

@@ -1,8 +1,9 @@
 //! The entry points: finds the stored job, chooses the plan version, and hands the decisions to the runtime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::compare::{Outcome, SECOND_JOB, Stored, compare};
+use super::databases::follow_tables;
 use super::descriptor::Class;
 use super::operators::distinct_parts;
 use super::outline::Outline;
@@ -33,6 +34,29 @@ impl Planner {
         stored: Option<&StoredCheckpoint>,
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Diagnostics> {
+        let Some(copying) = fresh.as_ref().ok().filter(|fresh| !fresh.copies().is_empty()) else {
+            return self.plan_for_state(sql, fresh, stored, options, BTreeSet::new());
+        };
+        let record = stored.and_then(StoredCheckpoint::record).map(JobRecord::decode).transpose()?;
+        let (databases, found) = follow_tables(copying, record.as_ref(), &stored.map(unpublished).unwrap_or_default(), options)?;
+        let (mut planner, mut options) = (self.clone(), options.clone());
+        planner.databases = databases;
+        let id = format!("tables at checkpoint {}", stored.map_or(0, StoredCheckpoint::version));
+        options.resync.extend(found.resync.into_iter().map(|table| ResyncRequest::new(Some(&table), &id)));
+        let mut restore = planner.plan_for_state(sql, planner.plan(sql), stored, &options, found.ended)?;
+        restore.changes = found.changes;
+        Ok(restore)
+    }
+
+    /// The `ended` sinks have lost their source, as it was dropped.
+    fn plan_for_state(
+        &self,
+        sql: &str,
+        fresh: Result<JobPlan, Diagnostics>,
+        stored: Option<&StoredCheckpoint>,
+        options: &RestoreOptions,
+        ended: BTreeSet<String>,
+    ) -> Result<RestorePlan, Diagnostics> {
         let Some(checkpoint) = stored else {
             let mut plan = fresh?;
             // Sizes count only here, where one process decides for all workers and the record stores the outcome.
@@ -48,11 +72,10 @@ impl Planner {
             drop(outline);
             return self.restore_plan(sql, plan, outcome, None, &options.resync);
         };
-        let parts = checkpoint.checkpoint().parts.iter().enumerate().filter(|(worker, _)| !checkpoint.is_published(*worker));
-        let output = parts.flat_map(|(_, part)| part.output(checkpoint.version())).filter(|(.., pieces)| !pieces.is_empty());
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
-            unpublished: output.map(|(_, node, _)| node.to_owned()).collect(),
+            unpublished: unpublished(checkpoint),
+            ended,
             requested: options.resync.clone(),
             ..Stored::default()
         };
@@ -117,7 +140,7 @@ impl Planner {
     #[must_use]
     pub fn inherit(mut self, record: &str) -> Self {
         self.inherited = JobRecord::decode(record).map(|record| record.inherited()).unwrap_or_default();
-        self.stored_modules(record)
+        self.stored_modules(record).stored_tables(record)
     }
 
     /// Takes WebAssembly modules from a job's record instead of their files, which may have changed since.
@@ -236,7 +259,7 @@ impl Planner {
         let mut migration = Migration::new(record.encode()?, outcome.origins);
         (migration.backfills, migration.replaced) = (outcome.backfills, outcome.replaced);
         migration.old = old.map(|old| old.graph);
-        Ok(RestorePlan { plan, verdicts: outcome.verdicts, migration, removes_sinks: outcome.removes_sinks })
+        Ok(RestorePlan { plan, verdicts: outcome.verdicts, migration, removes_sinks: outcome.removes_sinks, changes: Vec::new() })
     }
 }
 
@@ -253,6 +276,13 @@ impl RestorePlan {
             one.hint = Some("use a new checkpoint directory to run the edited job over all of its input".to_owned());
         }
     }
+}
+
+/// The sink nodes that have output in a checkpoint which is not published yet.
+fn unpublished(checkpoint: &StoredCheckpoint) -> BTreeSet<String> {
+    let parts = checkpoint.checkpoint().parts.iter().enumerate().filter(|(worker, _)| !checkpoint.is_published(*worker));
+    let output = parts.flat_map(|(_, part)| part.output(checkpoint.version())).filter(|(.., pieces)| !pieces.is_empty());
+    output.map(|(_, node, _)| node.to_owned()).collect()
 }
 
 /// The plan of the job that the user names, for a checkpoint without a record.

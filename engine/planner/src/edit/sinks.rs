@@ -66,6 +66,11 @@ impl Comparison<'_> {
             });
         }
 
+        if let Some(before) = left.first().filter(|_| self.stored.ended.contains(table)) {
+            let decision = Decision::of(before.node, Verdict::Forward, "its source is gone, and it keeps its rows");
+            return sinks.into_iter().for_each(|sink| self.decide(sink, decision.clone()));
+        }
+
         let tests: [fn(&Entry, &Entry) -> bool; 4] = [
             |new, old| new.text == old.text,
             |new, old| new.uid.is_some() && new.uid == old.uid,

@@ -1,6 +1,5 @@
 //! Plans a whole job: takes its statements through all stages.
 
-mod describe;
 mod history;
 pub(crate) mod limit_reached;
 pub(crate) mod planner;
@@ -12,7 +11,7 @@ pub(crate) mod statements;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::temporal_conversions::timestamp_us_to_datetime;
@@ -21,6 +20,7 @@ use self::history::History;
 use self::results::QueryResult;
 use crate::catalog::ColumnSource;
 use crate::connect::Connectors;
+use crate::databases::statement::DatabaseCopy;
 use crate::error::{Code, Diagnostic, Span};
 use crate::explain::analyze::Analysis;
 use crate::explain::{self, ExplainFormat};
@@ -70,6 +70,8 @@ pub struct JobPlan {
     identity: OnceLock<String>,
     /// What its OPTIONS hints add to the identity.
     hint_identity: String,
+    /// Its statements `CREATE DATABASE … AS DATABASE`, whose options are not `Sync`.
+    copies: Mutex<Vec<DatabaseCopy>>,
     /// The WebAssembly modules of its functions.
     pub(crate) modules: Modules,
     /// The tables that no query reads or writes.
@@ -171,6 +173,15 @@ impl JobPlan {
     #[must_use]
     pub fn resync_requests(&self) -> &BTreeSet<ResyncRequest> {
         &self.resync_requests
+    }
+
+    pub(crate) fn copies(&self) -> Vec<DatabaseCopy> {
+        tiderace_base::sync::lock(&self.copies).clone()
+    }
+
+    /// The planner that has made it.
+    pub(crate) fn planner(&self) -> &planner::Planner {
+        &self.history.planner
     }
 
     /// The connector of a table or sink.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{JobPlan, statements};
 use crate::connect::{Connectors, Secrets};
+use crate::databases::tables::CopiedDatabases;
 use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Diagnostics};
 use crate::runtime::panicked;
@@ -38,6 +39,7 @@ pub struct Planner {
     pub(crate) version: Option<PlanVersion>,
     pub(crate) wrap_source: Option<Arc<WrapSource>>,
     pub(crate) inherited: Inherited,
+    pub(crate) databases: CopiedDatabases,
     program: Option<Arc<dyn Program + Send>>,
 }
 

@@ -27,10 +27,11 @@ use std::collections::BTreeMap;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
-use crate::error::{Code, Diagnostic, Diagnostics, Result};
-use crate::parse::ast::Script;
+use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
+use crate::parse::ast::{Script, Statement};
 use crate::parse::dialect::TideraceDialect;
 use crate::parse::script::{self, Partial};
+use crate::parse::variables::Substituted;
 
 /// Like [`parse`], but also returns the valid statements, so that the caller can check them for further errors.
 pub fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
@@ -52,6 +53,13 @@ pub fn parse(text: &str, variables: &BTreeMap<String, String>) -> Result<Script,
 /// As [`parse`], with the short forms of batch queries.
 pub(crate) fn parse_batch(text: &str, nesting: usize) -> Result<Script, Diagnostics> {
     script::parse_up_to(text, &BTreeMap::new(), nesting, true, rewrite::statement).into_result()
+}
+
+/// Parses generated statements that stand in for the user's text at `place`. They have no variables.
+pub(crate) fn parse_generated(text: String, place: Span) -> Result<Vec<Statement>> {
+    let text = (Substituted::generated(text, place), Vec::new());
+    let parsed = script::parse_substituted(text, script::SHALLOW_MAX, false, rewrite::statement);
+    parsed.errors.into_iter().next().map_or(Ok(parsed.script.statements), Err)
 }
 
 /// Parses a generated expression that stands in for the user's text at `place`.

@@ -1,7 +1,7 @@
 //! The hint `OPTIONS('key' = 'value', …)` after a table's name.
 //!
 //! sqlparser would skip it as a comment. So it becomes a marker in front of the name, `marker.db.t`, which is valid wherever a table
-//! can be named.
+//! can be named. At the end of `CREATE DATABASE … AS DATABASE`, the marker stands alone.
 
 use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
@@ -49,15 +49,21 @@ pub(crate) fn parse(text: &str, span: sqlparser::tokenizer::Span) -> Result<Opti
 
 /// Turns the OPTIONS hints of a statement into markers, and removes invalid ones.
 pub(crate) fn adapt(tokens: Vec<TokenWithSpan>, errors: &mut Vec<Diagnostic>) -> Vec<TokenWithSpan> {
+    let mut words = tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_)));
+    let is_database = ["CREATE", "DATABASE"].iter().all(|word| words.next().is_some_and(|token| is_word(token, word)));
+    let end = tokens.iter().rposition(|token| !matches!(token.token, Token::Whitespace(_))).unwrap_or(0);
+    let is_copy = is_database && tokens.iter().any(|token| is_word(&token.token, "INCLUDING"));
     let mut out = Vec::with_capacity(tokens.len());
-    for token in tokens {
+    for (at, token) in tokens.into_iter().enumerate() {
         let Some(text) = text_of(&token.token) else {
             out.push(token);
             continue;
         };
-        match table_name_start(&out).ok_or_else(misplaced).and_then(|start| parse(text, token.span).map(|_| start)) {
+        let start = if is_copy { (at > end).then_some(out.len()) } else { table_name_start(&out) };
+        match start.ok_or_else(misplaced).and_then(|start| parse(text, token.span).map(|_| start)) {
             Ok(start) => {
                 let marker = [Token::make_word(&format!("{MARKER}{text}"), Some('`')), Token::Period];
+                let marker = marker.into_iter().take(if is_copy { 1 } else { 2 });
                 out.splice(start..start, marker.map(|part| TokenWithSpan::new(part, token.span)));
             }
             Err(error) => errors.push(error.at(span_of(token.span))),
@@ -94,9 +100,19 @@ pub(crate) fn marker_of(name: &ObjectName) -> Option<&Ident> {
 /// Removes the hint from a name, and returns its options.
 pub(crate) fn take(name: &mut ObjectName) -> Result<Option<Options>> {
     let Some(marker) = marker_of(name) else { return Ok(None) };
-    let options = parse(&marker.value[MARKER.len()..], marker.span)?;
+    let options = of_marker(marker)?;
     name.0.remove(0);
     Ok(Some(options))
+}
+
+pub(crate) fn of_marker(marker: &Ident) -> Result<Options> {
+    parse(&marker.value[MARKER.len()..], marker.span)
+}
+
+/// Consumes the next token if it is a marker.
+pub(crate) fn take_marker(parser: &mut Parser<'_>) -> Option<Ident> {
+    let is_next = matches!(&parser.peek_token_ref().token, Token::Word(word) if word.value.starts_with(MARKER));
+    is_next.then(|| parser.parse_identifier().ok()).flatten()
 }
 
 pub(crate) fn misplaced() -> Diagnostic {

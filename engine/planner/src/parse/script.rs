@@ -12,6 +12,7 @@ use super::ast::{Insert, Script, Statement, StatementKind};
 use super::dialect::{TideraceDialect, is_end};
 use super::keyword::is_word;
 use super::tokens::{StatementTokens, span_of, split};
+use super::variables::Substituted;
 use super::{SCRIPT_BYTES_MAX, shorthand, statement, syntax_error, variables};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 
@@ -75,7 +76,16 @@ pub(crate) fn parse_up_to(
     is_batch: bool,
     normalize: Normalize,
 ) -> Partial {
-    let (substituted, mut errors) = variables::substitute(source, variables);
+    parse_substituted(variables::substitute(source, variables), nesting, is_batch, normalize)
+}
+
+/// The same for a text whose variables have been replaced, with the errors of that.
+pub(crate) fn parse_substituted(
+    (substituted, mut errors): (Substituted, Vec<Diagnostic>),
+    nesting: usize,
+    is_batch: bool,
+    normalize: Normalize,
+) -> Partial {
     if substituted.text.len() > SCRIPT_BYTES_MAX {
         let message = format!("the job's SQL is {} bytes long, but the limit is {SCRIPT_BYTES_MAX}", substituted.text.len());
         let errors = vec![Diagnostic::new(Code::Syntax, message)];

@@ -23,6 +23,11 @@ struct Piece {
 }
 
 impl Substituted {
+    /// A generated text, all of which maps to `span`.
+    pub(crate) fn generated(text: String, span: Span) -> Self {
+        Self { text, pieces: vec![Piece { start: 0, original: span, is_variable: true }], original_len: span.end }
+    }
+
     /// Maps `start..end` to a span in the user's text. A position inside a value maps to its whole `${name}`.
     pub(crate) fn original(&self, start: usize, end: usize) -> Span {
         let first = self.place(start);

@@ -3,10 +3,13 @@
 use super::jdbc::{JDBC, JdbcCatalog};
 use crate::connect::table_options::unknown_options;
 use crate::connect::{Connectors, Options};
+use crate::databases::statement::{DatabaseName, TargetKind};
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::statement::catalog::ICEBERG;
 
-const TYPES: &str = "supported types: 'iceberg', 'jdbc', 'delta-catalog', 'generic_in_memory'";
+pub(super) const MYSQL_CDC: &str = "mysql-cdc";
+pub(super) const POSTGRES_CDC: &str = "postgres-cdc";
+const TYPES: &str = "supported types: 'iceberg', 'jdbc', 'mysql', 'postgres', 'delta-catalog', 'generic_in_memory'";
 /// The options that describe the catalog itself, and so are not passed to its tables.
 const OWN_KEYS: &[&str] = &["type", "default-database", "property-version", "cache-enabled"];
 
@@ -17,6 +20,8 @@ pub(super) enum CatalogType {
     /// With the options that its tables inherit.
     Iceberg(Box<Options>),
     Jdbc(Box<JdbcCatalog>),
+    /// Its tables are read with `mysql-cdc` or `postgres-cdc`, and inherit these options.
+    Capture(Box<Options>),
 }
 
 impl CatalogType {
@@ -34,6 +39,11 @@ impl CatalogType {
                 Ok(Self::Iceberg(Box::new(inherited)))
             }
             JDBC => JdbcCatalog::read(options, rest, connectors).map(|catalog| Self::Jdbc(Box::new(catalog))).map_err(located),
+            kind @ ("mysql" | MYSQL_CDC | "postgres" | POSTGRES_CDC) => {
+                let connector = if kind.starts_with("mysql") { MYSQL_CDC } else { POSTGRES_CDC };
+                let inherited = for_tables(rest, connector, &["database-name", "table-name"], connectors).map_err(located)?;
+                Ok(Self::Capture(Box::new(inherited)))
+            }
             "delta-catalog" => {
                 let hint = "a metastore is not supported; give each table its 'table-path'";
                 options.choice("catalog-type", &["in-memory"]).map_err(|error| error.hint(hint))?;
@@ -43,6 +53,35 @@ impl CatalogType {
             other => Err(Diagnostic::new(Code::Unsupported, format!("catalog type '{other}' is not supported"))
                 .at(options.span("type"))
                 .hint(TYPES)),
+        }
+    }
+
+    /// The options with which the changes of a database in this catalog are read.
+    pub(super) fn capture_options(&self, name: &DatabaseName, connectors: &Connectors) -> Result<Options> {
+        let refused = |why: &str| Diagnostic::new(Code::Unsupported, format!("cannot copy `{name}`: {why}"));
+        let options = match self {
+            Self::Capture(options) => Options::clone(options),
+            Self::Jdbc(jdbc) => jdbc.capture_options().ok_or_else(|| {
+                refused("its catalog has more than one host, a login and a password").hint(
+                    "use a catalog with 'type' = 'mysql' or 'postgres', which takes the options of mysql-cdc or postgres-cdc",
+                )
+            })?,
+            Self::InMemory | Self::Delta | Self::Iceberg(_) => return Err(refused("it is not a MySQL or PostgreSQL database")),
+        };
+        connectors.require(options.required("connector")?)?;
+        Ok(options.with("database-name", &name.database))
+    }
+
+    /// What a copy into a database of this catalog writes.
+    pub(super) fn as_target(&self, name: &DatabaseName) -> Result<TargetKind> {
+        match self {
+            Self::Iceberg(_) => Ok(TargetKind::Iceberg),
+            Self::Delta => Ok(TargetKind::Delta),
+            Self::Jdbc(jdbc) => Ok(if jdbc.is_mysql() { TargetKind::Mysql } else { TargetKind::Postgres }),
+            Self::InMemory | Self::Capture(_) => {
+                Err(Diagnostic::new(Code::Unsupported, format!("cannot copy a database into `{name}`"))
+                    .hint("name a database in a catalog with 'type' = 'iceberg', 'delta-catalog' or 'jdbc'"))
+            }
         }
     }
 }

@@ -3,7 +3,6 @@
 use sqlparser::ast::ObjectName;
 use sqlparser::parser::{Parser, ParserError};
 
-use super::jdbc::JDBC;
 use super::namespaces::Namespaces;
 use crate::connect::{ListedTable, Options};
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
@@ -12,7 +11,7 @@ use crate::job::planner::Planner;
 use crate::normalize;
 use crate::parse::dialect::TideraceDialect;
 use crate::parse::script::expect_end;
-use crate::parse::statement::catalog::CatalogStatement;
+use crate::parse::statement::catalog::{CatalogStatement, ICEBERG};
 use crate::settings::s3;
 
 impl Planner {
@@ -24,7 +23,9 @@ impl Planner {
         let statements = normalize::parse(sql, &self.variables)?.statements;
         let settings = s3::of_job(&self.config, &statements)?;
         let mut namespaces = Namespaces::for_job();
-        for statement in statements.into_iter().filter(|statement| CatalogStatement::of(&statement.kind).is_some()) {
+        for statement in
+            statements.into_iter().filter(|statement| CatalogStatement::of(&statement.kind).is_some_and(|own| own.copy.is_none()))
+        {
             namespaces.resolve(statement, &self.connectors)?;
         }
         let database = namespaces.locate_database(&name);
@@ -39,7 +40,7 @@ impl Planner {
             return Err(Diagnostics(missing));
         }
         let redacted = |error| self.secrets.redact_diagnostic(error);
-        if options.text("connector") != Some(JDBC) {
+        if options.text("connector") == Some(ICEBERG) {
             let table = infer::describe(&name, &options).map_err(redacted)?;
             return Ok(vec![(name, table)]);
         }

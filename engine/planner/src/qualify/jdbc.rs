@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use super::catalog_type::for_tables;
+use super::catalog_type::{MYSQL_CDC, POSTGRES_CDC, for_tables};
 use crate::connect::{Connectors, Options};
 use crate::error::Result;
 
@@ -37,6 +37,23 @@ impl JdbcCatalog {
         Ok(Self { server: server.to_owned(), parameters: parameters.to_owned(), inherited })
     }
 
+    pub(super) fn is_mysql(&self) -> bool {
+        self.server.starts_with("jdbc:mysql:")
+    }
+
+    /// The same server and login for a CDC connector; `None` if the catalog says more than that.
+    pub(super) fn capture_options(&self) -> Option<Options> {
+        let (_, address) = self.server.split_once("://")?;
+        let is_plain = self.inherited.iter().all(|(key, _)| ["connector", "username", "password"].contains(&key));
+        let options = self.inherited.clone().with("connector", if self.is_mysql() { MYSQL_CDC } else { POSTGRES_CDC });
+        let (host, options) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
+            Some((host, port)) => (host, options.with("port", port)),
+            None => (address, options),
+        };
+        (is_plain && self.parameters.is_empty() && !address.contains(','))
+            .then(|| options.with("hostname", host.trim_matches(['[', ']'])))
+    }
+
     /// The options that all tables of a database have.
     pub(super) fn of_database(&self, database: &str) -> Options {
         let mut url = format!("{}/", self.server);
@@ -49,7 +66,7 @@ impl JdbcCatalog {
 
     /// As in Flink, `table` is case-sensitive, and in PostgreSQL it may begin with a schema and a dot.
     pub(super) fn of_table(&self, database: &str, table: &str) -> Options {
-        let name = match (self.server.starts_with("jdbc:mysql:"), table.split_once('.')) {
+        let name = match (self.is_mysql(), table.split_once('.')) {
             (true, _) => quoted(table, "`"),
             (false, Some((schema, table))) => format!("{}.{}", quoted(schema, "\""), quoted(table, "\"")),
             (false, None) => quoted(table, "\""),

@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 
 use self::namespaces::Namespaces;
 use crate::connect::Connectors;
+use crate::databases::statement::DatabaseCopy;
+use crate::databases::tables::CopiedDatabases;
 use crate::error::Result;
 use crate::parse::ast::Statement;
 
@@ -30,12 +32,23 @@ pub(crate) struct Qualified {
     pub hint_identity: String,
 }
 
-pub(crate) fn job(script: Vec<Statement>, connectors: &Connectors, config: &BTreeMap<String, String>) -> Result<Qualified> {
+pub(crate) fn job(
+    script: Vec<Statement>,
+    connectors: &Connectors,
+    config: &BTreeMap<String, String>,
+    databases: &CopiedDatabases,
+) -> Result<Qualified> {
     let (mut namespaces, mut statements) = (Namespaces::for_job(), Vec::new());
     for statement in script {
+        let copies = namespaces.copies.len();
         statements.extend(namespaces.resolve(statement, connectors)?);
+        let expanded = namespaces.copies.get(copies).map(|copy| copy.expand(databases.get(&copy.key())));
+        for statement in expanded.transpose()?.into_iter().flatten() {
+            statements.extend(namespaces.resolve(statement, connectors)?);
+        }
     }
-    let hint_identity = variants::apply_hints(&mut statements, connectors, config)?;
+    let mut hint_identity = variants::apply_hints(&mut statements, connectors, config)?;
+    hint_identity.extend(namespaces.copies.iter().map(DatabaseCopy::identity));
     Ok(Qualified { statements, namespaces, hint_identity })
 }
 

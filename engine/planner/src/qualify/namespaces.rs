@@ -5,14 +5,15 @@ use std::path::Path;
 
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-use super::catalog_type::{CatalogType, default_database, refuse_options};
+use super::catalog_type::{CatalogType, POSTGRES_CDC, default_database, refuse_options};
 use super::like::Declarations;
 use super::references::{self, Access, Mode};
 use crate::connect::{Connectors, Options};
-use crate::error::{Code, Diagnostic, Result};
+use crate::databases::statement::{DatabaseCopy, DatabaseName};
+use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
 use crate::parse::ast::{DropKind, Statement, StatementKind};
-use crate::parse::statement::catalog::{Action, CatalogStatement, ICEBERG};
+use crate::parse::statement::catalog::{Action, CatalogStatement, CopyClause, ICEBERG};
 use crate::parse::statement::function;
 use crate::parse::statement::index::CreateIndex;
 use crate::parse::statement::like::Like;
@@ -47,6 +48,7 @@ pub(crate) struct Namespaces {
     pub declarations: Declarations,
     /// With the single names of their views.
     pub indexes: Vec<CreateIndex>,
+    pub copies: Vec<DatabaseCopy>,
 }
 
 impl Namespaces {
@@ -60,6 +62,7 @@ impl Namespaces {
             mode: Mode::Job,
             declarations: Declarations::default(),
             indexes: Vec::new(),
+            copies: Vec::new(),
         }
     }
 
@@ -76,7 +79,11 @@ impl Namespaces {
             return Ok(Some(statement));
         }
         if let Some(own) = CatalogStatement::of(&statement.kind) {
-            return self.execute(&own, connectors).map(|()| None).map_err(located);
+            let done = match &own.copy {
+                Some(clause) => self.add_copy(&own, clause, connectors, span),
+                None => self.execute(&own, connectors),
+            };
+            return done.map(|()| None).map_err(located);
         }
         if let Some(index) = CreateIndex::of(&statement.kind) {
             return self.add_index(index).map(|()| None).map_err(located);
@@ -99,18 +106,22 @@ impl Namespaces {
         let sql_name = self.sql_name(database, &table);
         match self.inherited_options(database, &table) {
             Some(options) => Ok((sql_name, options)),
-            None => Err(Diagnostic::new(Code::UnknownTable, format!("`{sql_name}` is not in an Iceberg or jdbc catalog"))
+            None => Err(Diagnostic::new(Code::UnknownTable, format!("`{sql_name}` is not in a catalog that stores tables"))
                 .hint("write catalog.database.table; for a Delta table, give its folder instead")),
         }
     }
 
-    /// Like [`Self::locate`], if `name` is a jdbc catalog or one of its databases.
+    /// Like [`Self::locate`], if `name` is the catalog of a database server, or one of its databases.
     pub(super) fn locate_database(&self, name: &ObjectName) -> Option<(String, Options)> {
         let path = parts(name);
         let catalog = &self.catalogs[self.catalog(path.first()?).ok()?];
-        let (CatalogType::Jdbc(jdbc), [_] | [_, _]) = (&catalog.kind, &path[..]) else { return None };
         let database = path.get(1).map_or(&catalog.databases[0], |database| &database.value);
-        Some((format!("{}.{}", quoted(&catalog.name), quoted(database)), jdbc.of_database(database)))
+        let options = match (&catalog.kind, path.len()) {
+            (CatalogType::Jdbc(jdbc), 1 | 2) => jdbc.of_database(database),
+            (CatalogType::Capture(options), 1 | 2) => options.clone().with("database-name", database),
+            _ => return None,
+        };
+        Some((format!("{}.{}", quoted(&catalog.name), quoted(database)), options))
     }
 
     fn add_index(&mut self, mut index: CreateIndex) -> Result<()> {
@@ -151,6 +162,32 @@ impl Namespaces {
             (Action::UseDatabase, path) => self.current = self.database(path)?,
             (Action::CreateCatalog | Action::CreateDatabase | Action::UseCatalog, _) => return Err(too_many_parts()),
         }
+        Ok(())
+    }
+
+    fn add_copy(
+        &mut self,
+        statement: &CatalogStatement<'_>,
+        clause: &CopyClause<'_>,
+        connectors: &Connectors,
+        span: Span,
+    ) -> Result<()> {
+        if self.mode == Mode::Batch {
+            return Err(Diagnostic::new(Code::Unsupported, "CREATE DATABASE … AS DATABASE is only supported in jobs"));
+        }
+        // A Delta catalog has only the databases that the job creates.
+        if let [.., name] = statement.name[..] {
+            let catalog = if let [catalog, _] = statement.name[..] { self.catalog(catalog)? } else { self.current.catalog };
+            self.catalogs[catalog].find(name)?.map_or_else(|| self.catalogs[catalog].add(name), Ok)?;
+        }
+        let [target, source] = [self.database(&statement.name)?, self.database(&clause.source)?].map(|database| {
+            let [catalog, name, _] = self.path(database, "").map(str::to_owned);
+            (DatabaseName { catalog, database: name }, &self.catalogs[database.catalog].kind)
+        });
+        let (options, kind) = (source.1.capture_options(&source.0, connectors)?, target.1.as_target(&target.0)?);
+        let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, statement.options), span)?;
+        copy.check_beside(&self.copies)?;
+        self.copies.push(copy);
         Ok(())
     }
 
@@ -242,7 +279,7 @@ impl Namespaces {
         let is_stored = declared.and_then(|at| self.declared.values().nth(at).copied());
         let sql_name = self.sql_name(database, &table);
         let arguments = match (&self.catalogs[database.catalog].kind, access, is_stored) {
-            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_), Access::Drop, None | Some(true)) => {
+            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_) | CatalogType::Capture(_), Access::Drop, None | Some(true)) => {
                 return Err(cannot_remove("drop", &sql_name));
             }
             (CatalogType::InMemory, ..) | (_, Access::Drop, _) | (_, _, Some(_)) => return Ok(()),
@@ -250,7 +287,9 @@ impl Namespaces {
                 let error = Diagnostic::new(Code::Unsupported, format!("metadata tables such as `{table}` are not supported"));
                 return Err(error.at(names::span(name)).hint("read them with another tool, such as pyiceberg"));
             }
-            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_), _, None) => format!("{} --job FILE", shell_word(&sql_name)),
+            (CatalogType::Iceberg(_) | CatalogType::Jdbc(_) | CatalogType::Capture(_), _, None) => {
+                format!("{} --job FILE", shell_word(&sql_name))
+            }
             (CatalogType::Delta, _, None) => "FOLDER".to_owned(),
         };
         let hint = format!("add its CREATE TABLE before this statement; to print that, run: tiderace schema {arguments}");
@@ -292,6 +331,14 @@ impl Namespaces {
                 Some(names.fold(Options::default(), |all, (key, name)| all.with(key, name)).overridden_by(options))
             }
             CatalogType::Jdbc(jdbc) => Some(jdbc.of_table(path[1], table)),
+            CatalogType::Capture(options) => {
+                let of_postgres = options.text("connector") == Some(POSTGRES_CDC) && !options.contains("schema-name");
+                let options = options.clone().with("database-name", path[1]);
+                Some(match table.split_once('.').or(Some(("public", table))).filter(|_| of_postgres) {
+                    Some((schema, table)) => options.with("schema-name", schema).with("table-name", table),
+                    None => options.with("table-name", table),
+                })
+            }
             CatalogType::InMemory | CatalogType::Delta => None,
         }
     }
@@ -299,7 +346,7 @@ impl Namespaces {
 
 impl NamedCatalog {
     fn is_external(&self) -> bool {
-        matches!(self.kind, CatalogType::Iceberg(_) | CatalogType::Jdbc(_))
+        matches!(self.kind, CatalogType::Iceberg(_) | CatalogType::Jdbc(_) | CatalogType::Capture(_))
     }
 
     fn find(&self, database: &Ident) -> Result<Option<usize>> {

@@ -5,6 +5,7 @@
 //! ```
 
 use jiff::{SignedDuration, Timestamp};
+use tiderace_crds::admin::Notice;
 use tiderace_crds::admin::v1::{AbsentWorker, PrefetchRequest, StatePolicy};
 use tiderace_crds::v1alpha1::{Deployed, OperationKind, OrderStage, Step, StreamingJobStatus};
 
@@ -202,8 +203,33 @@ impl Pass<'_> {
                 format!("the other workers share the vnodes of {}", ordinals.join(" and "))
             }
         };
-        self.begin(OperationKind::Restart, Step::Draining, &why);
-        self.status.operation.iter_mut().for_each(|operation| operation.in_place = true);
+        self.order_again(deployed, absent, &why, verdict);
+        true
+    }
+
+    /// Starts the job again if a worker has found other tables in a copied database. Returns whether it has begun an operation.
+    pub(super) fn follow_tables(&mut self, deployed: &Deployed, verdict: &Verdict) -> bool {
+        let is_unchanged = verdict.revision().is_none_or(|revision| revision == deployed.revision);
+        let Some(why) = self.changed_tables().filter(|_| is_unchanged && self.order_at(OrderStage::Done).is_some()) else {
+            return false;
+        };
+        let can_start = self.can_start(&deployed.revision, verdict);
+        can_start.then(|| self.order_again(deployed, self.absent_from(self.count()), &why, verdict)).is_some()
+    }
+
+    /// The change that a worker of the current epoch reports, once its start has a checkpoint.
+    pub(super) fn changed_tables(&self) -> Option<String> {
+        let replies = (0..self.count()).filter_map(|ordinal| self.reply(ordinal));
+        let committed = replies.filter(|reply| reply.started_from.as_ref().is_some_and(|from| from.is_committed));
+        let notice = committed.flat_map(|reply| &reply.notices).find(|notice| notice.condition == Notice::TABLES_CHANGED)?;
+        Some(notice.message.clone())
+    }
+
+    /// Gives the deployed revision a new order that keeps all state.
+    fn order_again(&mut self, deployed: &Deployed, absent: Vec<AbsentWorker>, why: &str, verdict: &Verdict) {
+        let in_place = self.can_follow(&absent);
+        self.begin(OperationKind::Restart, Step::Draining, why);
+        self.status.operation.iter_mut().for_each(|operation| operation.in_place = in_place);
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
         self.attach_order(self.count(), StatePolicy::Keep, None, absent);
         self.status
@@ -212,7 +238,6 @@ impl Pass<'_> {
             .filter_map(|operation| operation.order.as_mut())
             .for_each(|order| order.is_rebalance = true);
         self.advance(verdict);
-        true
     }
 
     /// Replaces the pod of an absent worker that is still of an earlier epoch, which it would never leave by itself.

@@ -426,7 +426,7 @@ impl Pass<'_> {
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
-        if self.rebalance(deployed, verdict) {
+        if self.follow_tables(deployed, verdict) || self.rebalance(deployed, verdict) {
             return;
         }
         self.release_spare_pods();

@@ -204,7 +204,7 @@ impl Pass<'_> {
         let has_finished = matches!(&self.observed.worker, Worker::Status(reported) if reported.epoch == operation.to_epoch && reported.state == WorkerState::Finished);
         // A pod that has stayed may still be ready from the old epoch.
         let runs = !operation.in_place || self.reply(0).is_some_and(|reply| reply.state == WorkerState::Running);
-        if has_finished || self.is_serving() && (runs || self.has_several()) {
+        if has_finished || self.changed_tables().is_some() || self.is_serving() && (runs || self.has_several()) {
             return self.started(operation);
         }
         self.await_start(operation, pod.as_ref(), verdict);

@@ -35,6 +35,8 @@ pub(crate) struct Notices {
     pub missing_output: BTreeMap<String, String>,
     /// Why views cannot be queried.
     pub unserved_views: Vec<String>,
+    /// How the tables of a copied database have changed. It lasts until the end of the deploy epoch.
+    pub changed_tables: Option<String>,
     /// How many current copies each worker's state has.
     copies: Vec<u32>,
     /// By who waits.
@@ -58,6 +60,14 @@ impl Notices {
     pub fn observe_copies(&mut self, copies: Vec<u32>) {
         self.version += u64::from(copies != self.copies);
         self.copies = copies;
+    }
+
+    /// The operator must hear of it at once, even if no run is observed any more.
+    pub fn observe_tables(&mut self, change: String) {
+        if self.changed_tables.is_none() {
+            self.reported.push(Notice { condition: Notice::TABLES_CHANGED.to_owned(), message: change.clone() });
+            (self.changed_tables, self.version) = (Some(change), self.version + 1);
+        }
     }
 
     /// Decides whether the job stands still. Call it after [`Self::observe`]. That is never reported late.
@@ -93,7 +103,8 @@ impl Notices {
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let missing = self.missing_output.values().map(|message| (Notice::OUTPUT_MISSING, message.clone()));
         let unserved = self.unserved_views.iter().map(|message| (Notice::VIEW_NOT_SERVED, message.clone()));
-        let all = held.chain(waits).chain(slots).chain(missing).chain(unserved);
+        let tables = self.changed_tables.iter().map(|message| (Notice::TABLES_CHANGED, message.clone()));
+        let all = held.chain(waits).chain(slots).chain(missing).chain(unserved).chain(tables);
         let notices: Vec<_> = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
         // Deleting a job relies on the reported slots, and a job may end soon after it has missed output; so neither is delayed.
         let is_urgent = |one: &&Notice| [Notice::REPLICATION_SLOT, Notice::OUTPUT_MISSING].contains(&one.condition.as_str());

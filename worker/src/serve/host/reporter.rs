@@ -8,7 +8,7 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{Job, ViewFeed};
 use tiderace_runner::group::Group;
-use tiderace_runner::{Events, Run, RunEnd};
+use tiderace_runner::{Events, Run, RunEnd, TableWatch};
 use tracing::Span;
 use tracing::field::Empty;
 use tracing::span::EnteredSpan;
@@ -33,11 +33,12 @@ pub(crate) struct TakenOver {
     /// With its copy of that worker's webhook logs.
     serving: Resources,
     has_finished: bool,
+    tables: Option<TableWatch>,
 }
 
 impl TakenOver {
     pub fn new(host: Arc<Host>, ordinal: usize, serving: Resources) -> Self {
-        Self { host, ordinal, serving, has_finished: false }
+        Self { host, ordinal, serving, has_finished: false, tables: None }
     }
 }
 
@@ -46,6 +47,7 @@ impl Events for TakenOver {
         if self.ordinal != 0 {
             return Ok(None);
         }
+        self.tables = TableWatch::start(plan)?;
         match self.host.clients().and_then(|clients| clients.take_over(&self.host)) {
             Some(server) => server.start_run(plan, &self.serving).map(Some),
             None => ingest::attach_without_port(plan, self.serving.ingest_folder.as_deref()).map(|()| None),
@@ -56,7 +58,13 @@ impl Events for TakenOver {
         self.host.clients().into_iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
     }
 
+    fn running(&mut self, _run: &Run) -> Option<RunEnd> {
+        self.host.note_tables(self.tables.as_ref()?.change()?);
+        None
+    }
+
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
+        self.host.wait_if_tables_changed(run, end);
         self.has_finished = matches!(end, RunEnd::Finished);
         self.host.clients().into_iter().for_each(|clients| clients.end_run(&self.host, self.ordinal, &run.job, end));
     }
@@ -88,6 +96,8 @@ struct Reported {
     waits: Waits,
     awaited: Option<String>,
     available_bytes: Option<u64>,
+    /// Only worker 0 has one.
+    tables: Option<TableWatch>,
 }
 
 impl<'a> Reporter<'a> {
@@ -155,6 +165,7 @@ impl Events for Reporter<'_> {
 
     fn starting(&mut self, plan: &JobPlan) -> Result<Option<ViewFeed>> {
         self.host.set_waiting(None);
+        self.run.tables = if self.group.ordinal == 0 { TableWatch::start(plan)? } else { None };
         (self.starting)(plan)
     }
 
@@ -175,6 +186,7 @@ impl Events for Reporter<'_> {
         let (host, job, connectors) = (self.host, &run.job, run.job.connectors());
         host.note_missing_output(&run.plan.graph.sinks());
         host.warn(&self.run.waits.changes(&connectors));
+        self.run.tables.iter().filter_map(TableWatch::change).for_each(|change| host.note_tables(change));
         if host.state() == WorkerState::Starting {
             host.note_opening(job.opening_steps(), self.group.waits_for_peers());
             self.attend_to_peers();
@@ -200,6 +212,7 @@ impl Events for Reporter<'_> {
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
         let (host, job) = (self.host, &run.job);
+        host.wait_if_tables_changed(run, end);
         if let RunEnd::Failed(error) = end
             && !job.has_stuck_threads()
         {
@@ -233,6 +246,32 @@ impl Events for Reporter<'_> {
 }
 
 impl Host {
+    /// Whether the job needs another start order, as the tables of a copied database have changed.
+    pub fn has_changed_tables(&self) -> bool {
+        lock(&self.facts).notices.changed_tables.is_some()
+    }
+
+    fn note_tables(&self, change: String) {
+        if !self.has_changed_tables() {
+            tracing::info!("the job must be planned again: {change}");
+            lock(&self.facts).notices.observe_tables(change);
+        }
+    }
+
+    /// Turns a failure into a wait for the next order. An order without a checkpoint lists the tables itself when it is repeated.
+    fn wait_if_tables_changed(&self, run: &Run, end: &mut RunEnd) {
+        if !matches!(end, RunEnd::Failed(_)) || run.job.has_stuck_threads() {
+            return;
+        }
+        if run.job.checkpoint_stats().is_some_and(|checkpoints| checkpoints.completed > 0) {
+            self.set_committed();
+        }
+        let is_committed = lock(&self.facts).started.as_ref().is_some_and(|started| started.from.is_committed);
+        let Some(change) = is_committed.then(|| TableWatch::check(&run.plan)).flatten() else { return };
+        self.note_tables(change.clone());
+        *end = if self.is_asked_to_stop() { RunEnd::Stopped { interruption: Some(change) } } else { RunEnd::Interrupted(change) };
+    }
+
     /// Turns the failure of a run that never began into a wait, if that may help.
     fn fail_or_wait(&self, error: Diagnostic) -> RunEnd {
         let mut facts = lock(&self.facts);

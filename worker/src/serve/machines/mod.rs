@@ -131,8 +131,12 @@ impl Machines {
                     if status.last_checkpoint_version.is_some() && status.started_from.is_some_and(|from| from.is_committed) {
                         let has_failover = host.group().is_some_and(|group| group.has_failover());
                         let has_finished = status.state == WorkerState::Finished;
-                        let newest = &mut lock(&self.gossip.roster).checkpointed;
-                        *newest = Some(Checkpointed { epoch, workers, has_failover, has_finished }).max(*newest);
+                        let (has_changed_tables, mut roster) = (host.has_changed_tables(), lock(&self.gossip.roster));
+                        roster.checkpointed =
+                            Some(Checkpointed { epoch, workers, has_failover, has_finished }).max(roster.checkpointed);
+                        if let Some(group) = host.group().filter(|_| has_changed_tables) {
+                            roster.start_again(epoch, group.ordinal);
+                        }
                     }
                     transfer.set_hosts(&hosts);
                     host.group().into_iter().for_each(|group| group.set_addresses(&addresses(&hosts, self.peer_port)));
@@ -153,6 +157,7 @@ impl Machines {
 /// Stops the job at a checkpoint, and has this process begin the next epoch.
 async fn move_on(host: &Host, next: RescaleRequest) {
     match &Vec::from_iter(next.order.absent.iter().map(|absent| absent.ordinal as usize))[..] {
+        _ if host.has_changed_tables() => {}
         [] => tracing::info!("the workers have agreed on a start in which all get equal shares of the vnodes"),
         absent => tracing::warn!("the other workers share the vnodes of {}", workers_text(absent)),
     }

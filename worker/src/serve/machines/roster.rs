@@ -32,7 +32,7 @@ pub(super) struct Agreement {
     pub absent: BTreeSet<usize>,
     /// The epoch in which its start order was first given.
     pub ordered_in: u64,
-    /// The order only moves vnodes.
+    /// The order only moves vnodes, or follows the tables of a copied database.
     pub is_rebalance: bool,
 }
 
@@ -121,8 +121,7 @@ impl Roster {
         // An order that is repeated may turn out to have had a checkpoint, and then moves nothing.
         let is_balanced =
             |current: &Agreement| current.absent == absent && (current.ordered_in == current.epoch || !is_committed(current));
-        let step = self.agreement.as_ref().map_or(0, |agreement| agreement.epoch / EPOCH_STEP) + 1;
-        let epoch = step.saturating_mul(EPOCH_STEP).saturating_add(own.ordinal as u64);
+        let epoch = self.next_epoch(own.ordinal);
         let (ordered_in, is_rebalance) = match (current, awaited) {
             (Some(current), awaited) if awaited.is_some() || is_balanced(&current) || !may_rebalance => return Ok(current),
             (Some(current), _) if is_done(&current) => (epoch, true),
@@ -133,6 +132,19 @@ impl Roster {
         };
         let (definition, workers) = (own.definition.clone(), own.workers);
         Ok(self.agreement.insert(Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance }).clone())
+    }
+
+    /// Proposes to repeat the start of `epoch` with a new order, unless another has followed it.
+    pub fn start_again(&mut self, epoch: u64, ordinal: usize) {
+        let next = self.next_epoch(ordinal);
+        if let Some(agreement) = self.agreement.as_mut().filter(|agreement| agreement.epoch == epoch) {
+            (agreement.epoch, agreement.ordered_in, agreement.is_rebalance) = (next, next, true);
+        }
+    }
+
+    fn next_epoch(&self, proposer: usize) -> u64 {
+        let step = self.agreement.as_ref().map_or(0, |agreement| agreement.epoch / EPOCH_STEP) + 1;
+        step.saturating_mul(EPOCH_STEP).saturating_add(proposer as u64)
     }
 
     /// Whether the others can get at a worker's state. A change of their number must be recorded on all volumes.

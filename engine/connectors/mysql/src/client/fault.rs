@@ -4,7 +4,8 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::{Cursor, Server};
 
-pub const START_OVER: &str = "to take a new snapshot, start the job without its checkpoints and write to new targets";
+pub const START_OVER: &str =
+    "take a new snapshot with `tiderace resync`, or start the job without its checkpoints and write to new targets";
 
 /// Too many connections, shutdowns, lock timeouts, deadlocks, killed queries, a table that was rebuilt, and a server that is
 /// read-only.

@@ -157,8 +157,8 @@ pub(super) fn plan_script(
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
     }
-    let Qualified { mut statements, namespaces, hint_identity } =
-        match qualify::job(parsed.script.statements, connectors, &options.config) {
+    let Qualified { mut statements, mut namespaces, hint_identity } =
+        match qualify::job(parsed.script.statements, connectors, &options.config, &options.databases) {
             Ok(qualified) => qualified,
             Err(error) if parsed.errors.is_empty() => return Err(error.into()),
             // A name may be missing only because its statement is invalid.
@@ -167,6 +167,7 @@ pub(super) fn plan_script(
     let defaults = s3::of_job(&options.config, &statements)?;
     let mut unknown: Vec<_> =
         statements.iter_mut().flat_map(|statement| resolve(statement, &options.secrets, connectors, &defaults)).collect();
+    unknown.extend(namespaces.copies.iter_mut().flat_map(|copy| copy.resolve(&options.secrets, connectors)));
     // The tables of a catalog share its secrets.
     unknown.sort_by_key(|error| error.span.map(|span| span.start));
     unknown.dedup();
@@ -530,6 +531,7 @@ impl ScriptPlanner<'_> {
                 notes.extend(notes::nanoseconds(self.text));
                 notes.extend(notes::own_output(&done.graph));
                 notes.extend(self.setting_notes);
+                notes.extend(self.namespaces.copies.iter().flat_map(|copy| copy.notes(&self.options.databases)));
                 if !is_interval_set {
                     let preferred =
                         done.graph.sinks().iter().filter_map(|(_, sink)| sink.capabilities().checkpoint_interval).max();
@@ -556,6 +558,7 @@ impl ScriptPlanner<'_> {
                     modules: self.session.functions.modules,
                     identity: OnceLock::new(),
                     hint_identity: self.hint_identity,
+                    copies: self.namespaces.copies.into(),
                     unused_tables,
                     table_options,
                     addresses,

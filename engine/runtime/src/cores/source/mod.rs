@@ -680,7 +680,7 @@ fn stale_value() -> Diagnostic {
     let message =
         "an update lacks a TOASTed value that it did not change, and 'on_error' has skipped a change that may have set it";
     Diagnostic::new(Code::PartialRow, message).hint(
-        "set REPLICA IDENTITY FULL on the table, then take a new snapshot: start with a new checkpoint directory and empty targets",
+        "set REPLICA IDENTITY FULL on the table, then take a new snapshot: use `tiderace resync`, or a new checkpoint directory and empty targets",
     )
 }
 

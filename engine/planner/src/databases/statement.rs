@@ -1,0 +1,232 @@
+//! The statement, which stands for a source, a sink and an INSERT for each table.
+
+use std::fmt::Write as _;
+
+use regex::Regex;
+use sqlparser::ast::Ident;
+
+use super::tables::{CopiedDatabase, CopiedDatabases, CopiedTable, Stage};
+use crate::connect::{Connectors, Options, Secrets};
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::infer::quoted;
+use crate::normalize;
+use crate::parse::ast::{Statement, StatementKind};
+use crate::parse::statement::catalog::CopyClause;
+use crate::parse::tokens::span_of;
+use crate::settings::roles::state_options;
+
+pub(crate) const BEHAVIOR: &str = "schema.change.behavior";
+const EVOLUTION: &str = "sink.schema-evolution";
+const TABLE_PATH: &str = "table-path";
+/// The options that name one table.
+const OF_TABLE: [&str; 4] = ["connector", "table-name", "database-name", "catalog-table"];
+
+/// What a change of the source's tables does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Behavior {
+    /// All but drops reach the target.
+    Lenient,
+    /// Drops remove their values from the target, too.
+    Evolve,
+    /// The job stops.
+    Exception,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetKind {
+    Iceberg,
+    Delta,
+    Postgres,
+    Mysql,
+}
+
+/// A database of a catalog.
+#[derive(Clone, Debug)]
+pub(crate) struct DatabaseName {
+    pub catalog: String,
+    pub database: String,
+}
+
+impl DatabaseName {
+    fn sql(&self, table: &str) -> String {
+        [self.catalog.as_str(), &self.database, table].map(quoted).join(".")
+    }
+
+    /// The table's name in the job.
+    pub(crate) fn of(&self, table: &str) -> String {
+        format!("{self}.{table}")
+    }
+}
+
+impl std::fmt::Display for DatabaseName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.catalog, self.database)
+    }
+}
+
+/// One such statement.
+#[derive(Clone, Debug)]
+pub(crate) struct DatabaseCopy {
+    pub(crate) source: DatabaseName,
+    pub(crate) target: DatabaseName,
+    /// All options of the sources but those that name a table.
+    pub(crate) source_options: Options,
+    pub(crate) behavior: Behavior,
+    pub(crate) span: Span,
+    kind: TargetKind,
+    /// On top of those of the target's catalog.
+    sink_options: Options,
+    included: Option<Regex>,
+    excluded: Option<Regex>,
+}
+
+impl DatabaseCopy {
+    /// `of_catalog` has the options that the source's catalog gives to the tables of its database.
+    pub(crate) fn new(
+        (source, of_catalog): (DatabaseName, Options),
+        (target, kind): (DatabaseName, TargetKind),
+        (clause, options): (&CopyClause<'_>, &Options),
+        span: Span,
+    ) -> Result<Self> {
+        let hint = clause.hint()?;
+        for options in [&hint, options] {
+            if let Some(key) = OF_TABLE.into_iter().find(|key| options.contains(key)) {
+                return Err(options.invalid(key, "is set for each table by the statement").hint("remove the option"));
+            }
+        }
+        if kind == TargetKind::Delta {
+            options.required(TABLE_PATH).map_err(|error| error.hint("name the folder that gets a Delta table for each table"))?;
+        }
+        let behavior = match options.choice(BEHAVIOR, &["lenient", "evolve", "exception"])? {
+            Some("evolve") => Behavior::Evolve,
+            Some("exception") => Behavior::Exception,
+            _ => Behavior::Lenient,
+        };
+        Ok(Self {
+            source_options: of_catalog.overridden_by(&hint),
+            sink_options: Options::default().with(EVOLUTION, "true").overridden_by(options).without(&[BEHAVIOR]),
+            included: clause.included.map(pattern).transpose()?,
+            excluded: clause.excluded.map(pattern).transpose()?,
+            source,
+            target,
+            kind,
+            behavior,
+            span,
+        })
+    }
+
+    /// Fails if one of the job's `others` would declare the same tables.
+    pub(crate) fn check_beside(&self, others: &[Self]) -> Result<()> {
+        let names = |copy: &Self| [copy.source.to_string(), copy.target.to_string()];
+        let mut all = Vec::from_iter(others.iter().chain([self]).flat_map(names));
+        all.sort();
+        let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) else { return Ok(()) };
+        Err(Diagnostic::new(
+            Code::DuplicateName,
+            format!("database `{}` is already the source or the target of a copy", twice[0]),
+        )
+        .hint("give each copy a target of its own; to read a database twice, create a second catalog for it"))
+    }
+
+    /// Identifies it in checkpoints.
+    pub(crate) fn key(&self) -> String {
+        format!("{} to {}", self.source, self.target)
+    }
+
+    /// Prepares it for listing tables. Returns an error for each missing secret.
+    pub(crate) fn resolve(&mut self, secrets: &Secrets, connectors: &Connectors) -> Vec<Diagnostic> {
+        self.source_options.set_connectors(connectors);
+        self.source_options.resolve(secrets)
+    }
+
+    /// What the user must know of its tables.
+    pub(crate) fn notes(&self, databases: &CopiedDatabases) -> Vec<Diagnostic> {
+        let warnings = databases.get(&self.key()).into_iter().flat_map(|database| &database.warnings);
+        warnings.map(|text| Diagnostic::new(Code::CaptureNotSetUp, text).at(self.span)).collect()
+    }
+
+    /// What the statement's hint adds to the job's identity.
+    pub(crate) fn identity(&self) -> String {
+        format!("{} {:?}\n", self.key(), state_options(&self.source_options))
+    }
+
+    pub(super) fn includes(&self, table: &str) -> bool {
+        self.included.as_ref().is_none_or(|pattern| pattern.is_match(table))
+            && !self.excluded.as_ref().is_some_and(|pattern| pattern.is_match(table))
+    }
+
+    /// The type by which the job knows a column. Text holds any value that the target has no type for.
+    pub(crate) fn declared_type(&self, of_source: String) -> String {
+        let is_time = of_source.split(['<', '(', '>']).any(|word| word == "TIME");
+        let is_text = match self.kind {
+            TargetKind::Delta => is_time,
+            TargetKind::Mysql => of_source.starts_with("ARRAY"),
+            TargetKind::Iceberg | TargetKind::Postgres => false,
+        };
+        if is_text { "STRING".to_owned() } else { of_source }
+    }
+
+    /// The statements for these tables. Without any, they are for a table that stands for all, so that options are checked.
+    pub(crate) fn expand(&self, database: Option<&CopiedDatabase>) -> Result<Vec<Statement>> {
+        let placeholder = CopiedDatabase::placeholder();
+        let mut statements = Vec::new();
+        for (name, table) in database.unwrap_or(&placeholder).tables.iter().filter(|(_, table)| table.stage != Stage::Gone) {
+            let source_options = table.options.iter().fold(self.source_options.clone(), |all, (key, value)| {
+                if key == "changelog-mode" && all.contains(key) { all } else { all.with(key, value) }
+            });
+            let mut options = [self.options_of_sink(name), source_options].into_iter();
+            for mut statement in normalize::parse_generated(self.sql(name, table), self.span)? {
+                if let StatementKind::CreateTable(create) = &mut statement.kind {
+                    create.options = options.next().unwrap_or_default();
+                }
+                statements.push(statement);
+            }
+        }
+        Ok(statements)
+    }
+
+    fn options_of_sink(&self, table: &str) -> Options {
+        let options = self.sink_options.clone();
+        let Some(folder) = self.sink_options.text(TABLE_PATH).filter(|_| self.kind == TargetKind::Delta) else { return options };
+        let mut path = format!("{}/", folder.trim_end_matches('/'));
+        // A table's name must not lead out of the folder, or be a pattern.
+        for letter in table.chars() {
+            let is_plain = letter.is_alphanumeric() || matches!(letter, '_' | '-');
+            let _infallible = if is_plain { write!(path, "{letter}") } else { write!(path, "+{:X}+", u32::from(letter)) };
+        }
+        options.with("connector", "delta").with(TABLE_PATH, &path)
+    }
+
+    /// The sink, the source unless it was dropped, and the INSERT.
+    fn sql(&self, name: &str, table: &CopiedTable) -> String {
+        // Even plain names, so that those which differ only in letter case stay apart.
+        let exact = |name: &String| format!("\"{}\"", name.replace('"', "\"\""));
+        let create = |database: &DatabaseName, columns: &mut dyn Iterator<Item = &(String, String)>| {
+            let columns = Vec::from_iter(columns.map(|(name, kind)| format!("{} {kind}", exact(name)))).join(", ");
+            let key = Vec::from_iter(table.key.iter().map(exact)).join(", ");
+            format!("CREATE TABLE {} ({columns}, PRIMARY KEY ({key}) NOT ENFORCED);", database.sql(name))
+        };
+        let sink = create(&self.target, &mut table.columns.iter().chain(&table.cleared));
+        let nulls = |columns: &[(String, String)]| {
+            Vec::from_iter(columns.iter().map(|(name, kind)| format!("CAST(NULL AS {kind}) AS {}", exact(name))))
+        };
+        let (source, values, rest) = match table.stage {
+            Stage::Copied => {
+                let values = Vec::from_iter(table.columns.iter().map(|(name, _)| exact(name)));
+                (create(&self.source, &mut table.columns.iter()), values, format!("FROM {}", self.source.sql(name)))
+            }
+            Stage::Dropped | Stage::Gone => (String::new(), nulls(&table.columns), "WHERE false".to_owned()),
+        };
+        let values = [values, nulls(&table.cleared)].concat().join(", ");
+        format!("{sink} {source} INSERT INTO {} SELECT {values} {rest}", self.target.sql(name))
+    }
+}
+
+fn pattern(text: &Ident) -> Result<Regex> {
+    // Checked alone, as it could otherwise close the group.
+    Regex::new(&text.value).and_then(|_| Regex::new(&format!("^(?:{})$", text.value))).map_err(|error| {
+        let why = error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
+        Diagnostic::new(Code::InvalidArgument, format!("'{}' is not a regular expression: {why}", text.value))
+            .at(span_of(text.span))
+    })
+}

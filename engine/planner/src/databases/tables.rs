@@ -1,0 +1,243 @@
+//! The tables of a copied database as checkpoints store them, and what a change of them means.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::statement::{BEHAVIOR, Behavior, DatabaseCopy};
+use crate::connect::ListedTable;
+use crate::error::{Code, Diagnostic, Result};
+use tiderace_base::types::{data_type_name, time_digits};
+
+/// The most tables that one statement copies.
+const TABLES_MAX: usize = 2000;
+/// How many dropped tables it remembers.
+const GONE_MAX: usize = 10_000;
+/// How many tables a message names.
+const NAMED_MAX: usize = 5;
+
+/// By [`DatabaseCopy::key`].
+pub(crate) type CopiedDatabases = BTreeMap<String, CopiedDatabase>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CopiedDatabase {
+    pub(super) tables: BTreeMap<String, CopiedTable>,
+    /// What is not copied.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct CopiedTable {
+    /// Names and SQL types.
+    pub columns: Vec<(String, String)>,
+    pub key: Vec<String>,
+    /// What names the table to its connector.
+    pub options: Vec<(String, String)>,
+    /// Dropped columns, which the target gets NULL for.
+    pub cleared: Vec<(String, String)>,
+    pub stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    #[default]
+    Copied,
+    /// It was dropped or excluded. Its sink stays, without input, to publish what it still has.
+    Dropped,
+    /// Only its name is kept, as the target still has its rows.
+    Gone,
+}
+
+/// What a start must do because tables have changed. Tables have their names in the job.
+#[derive(Debug, Default)]
+pub(crate) struct Consequences {
+    pub resync: Vec<String>,
+    /// The sinks that have lost their source.
+    pub ended: BTreeSet<String>,
+    /// For the user.
+    pub changes: Vec<String>,
+}
+
+impl CopiedDatabase {
+    pub(super) fn placeholder() -> Self {
+        let (columns, key) = (vec![("key".to_owned(), "BIGINT".to_owned())], vec!["key".to_owned()]);
+        let options = vec![("table-name".to_owned(), "each_table".to_owned())];
+        Self {
+            tables: [("each_table".to_owned(), CopiedTable { columns, key, options, ..Default::default() })].into(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Removes the sinks of dropped tables, unless they `have_output` that is not published yet.
+    pub(crate) fn forget_dropped(&mut self, copy: &DatabaseCopy, have_output: impl Fn(&str) -> bool) {
+        let mut count = 0;
+        self.tables.retain(|name, table| {
+            if table.stage == Stage::Dropped && !have_output(&copy.target.of(name)) {
+                *table = CopiedTable { stage: Stage::Gone, ..CopiedTable::default() };
+            }
+            count += usize::from(table.stage == Stage::Gone);
+            table.stage != Stage::Gone || count <= GONE_MAX
+        });
+    }
+}
+
+impl DatabaseCopy {
+    /// The tables to copy, now that the source has those `listed`. `is_requested` tells whether the user has asked to
+    /// resynchronize a table of the job, which accepts any change of it.
+    pub(crate) fn follow(
+        &self,
+        before: Option<&CopiedDatabase>,
+        listed: Vec<ListedTable>,
+        is_requested: &dyn Fn(&str) -> bool,
+        out: &mut Consequences,
+    ) -> Result<CopiedDatabase> {
+        let old = |name: &str| before.and_then(|before| before.tables.get(name));
+        let (mut now, mut existing, mut refused) = (CopiedDatabase::default(), BTreeSet::new(), Vec::new());
+        // A job's names are case-insensitive.
+        let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
+        let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
+        for table in listed {
+            let name = table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name));
+            existing.insert(name.clone());
+            if !self.includes(&table.full_name()) {
+                continue;
+            }
+            let mut is_taken =
+                || now.tables.contains_key(&name) || *spellings.entry(name.to_lowercase()).or_insert(name.clone()) != name;
+            match obstacle(&table)
+                .or_else(|| is_taken().then_some("another table has its name in the target, in some letter case"))
+            {
+                Some(why) if before.is_none() || old(&name).is_some_and(|old| old.stage == Stage::Copied) => {
+                    refused.push(format!("`{}`: {why}", table.full_name()));
+                }
+                Some(why) => now.warnings.push(format!("table `{}` is not copied: {why}", self.source.of(&name))),
+                None => {
+                    let skipped = Some(table.description.unsupported.join(", ")).filter(|names| !names.is_empty());
+                    now.warnings.extend(
+                        skipped.map(|names| format!("these columns of `{}` are not copied: {names}", self.source.of(&name))),
+                    );
+                    now.tables.insert(name, self.copied(table));
+                }
+            }
+        }
+        self.check(&now, &refused)?;
+        let Some(before) = before else { return Ok(now) };
+        for (name, table) in &mut now.tables {
+            let is_requested = is_requested(&self.source.of(name)) || is_requested(&self.target.of(name));
+            if let Some(change) = self.change(name, old(name), table, is_requested, out)? {
+                self.note(name, change, is_requested, out)?;
+            }
+        }
+        for (name, old) in &before.tables {
+            let Some(place) = (!now.tables.contains_key(name)).then(|| now.tables.entry(name.clone())) else { continue };
+            place.or_insert(CopiedTable {
+                stage: if old.stage == Stage::Gone { Stage::Gone } else { Stage::Dropped },
+                ..old.clone()
+            });
+            if old.stage == Stage::Copied {
+                let is_excluded = existing.contains(name);
+                out.ended.insert(self.target.of(name));
+                out.resync.extend((self.behavior == Behavior::Evolve && !is_excluded).then(|| self.target.of(name)));
+                self.note(name, if is_excluded { "is no longer included" } else { "was dropped" }, is_excluded, out)?;
+            }
+        }
+        Ok(now)
+    }
+
+    fn check(&self, now: &CopiedDatabase, refused: &[String]) -> Result<()> {
+        let (source, more) = (&self.source, refused.len().saturating_sub(NAMED_MAX));
+        let (message, hint) = if !refused.is_empty() {
+            let more = if more > 0 { format!("; and {more} more") } else { String::new() };
+            let named = refused[..refused.len().min(NAMED_MAX)].join("; ");
+            (format!("cannot copy some tables of `{source}`: {named}{more}"), "change them, or add EXCLUDING TABLE 'name|name'")
+        } else if now.tables.is_empty() {
+            (format!("`{source}` has no table to copy"), "check the names, and that the user may read the tables")
+        } else if now.tables.len() > TABLES_MAX {
+            (
+                format!("`{source}` has more than {TABLES_MAX} tables to copy"),
+                "divide them among jobs with INCLUDING TABLE 'pattern'",
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Diagnostic::new(Code::CaptureNotSetUp, message).at(self.span).hint(hint))
+    }
+
+    fn copied(&self, ListedTable { description, options, .. }: ListedTable) -> CopiedTable {
+        let columns = description.schema.fields().iter().map(|field| {
+            let digits = time_digits(field).map(|digits| format!("({digits})")).unwrap_or_default();
+            (field.name().clone(), self.declared_type(data_type_name(field.data_type()) + &digits))
+        });
+        CopiedTable { columns: columns.collect(), key: description.primary_key, options, ..CopiedTable::default() }
+    }
+
+    /// What has happened to a table that is to be copied.
+    fn change(
+        &self,
+        name: &str,
+        old: Option<&CopiedTable>,
+        new: &mut CopiedTable,
+        is_requested: bool,
+        out: &mut Consequences,
+    ) -> Result<Option<&'static str>> {
+        let Some(old) = old else { return Ok(Some("is new")) };
+        let stop = |what: &str, remedy: &str| {
+            Diagnostic::new(Code::CapturedTableChanged, format!("table `{}` {what}", self.source.of(name)))
+                .at(self.span)
+                .hint(format!("{remedy} set 'resync.{name}' to any new text; or leave it out with EXCLUDING TABLE"))
+        };
+        if old.stage != Stage::Copied {
+            if !is_requested && self.behavior != Behavior::Evolve {
+                return Err(stop("is back, but its target still has the rows from before", "to replace them,"));
+            }
+            out.resync.push(self.source.of(name));
+            return Ok(Some("is back"));
+        }
+        if BTreeSet::from_iter(&old.key) != BTreeSet::from_iter(&new.key) && !is_requested {
+            return Err(stop("has another primary key", "drop or rename its target, and"));
+        }
+        let is_dropped = |(name, _): &&(String, String)| new.columns.iter().all(|(other, _)| other != name);
+        if self.behavior == Behavior::Evolve {
+            new.cleared = old.cleared.iter().chain(&old.columns).filter(is_dropped).cloned().collect();
+        }
+        // The log has no rows for a new column's default.
+        let has_new_columns = new.columns.iter().any(|column| !old.columns.contains(column));
+        if has_new_columns || new.options != old.options || new.cleared.iter().any(|column| !old.cleared.contains(column)) {
+            out.resync.push(self.source.of(name));
+            return Ok(Some("was altered, and is read again"));
+        }
+        if new.columns.len() < old.columns.len() {
+            return Ok(Some("has lost a column"));
+        }
+        // Their order doesn't matter.
+        new.columns.clone_from(&old.columns);
+        Ok(None)
+    }
+
+    fn note(&self, name: &str, change: &str, is_accepted: bool, out: &mut Consequences) -> Result<()> {
+        let text = format!("table `{}` {change}", self.source.of(name));
+        if self.behavior == Behavior::Exception && !is_accepted {
+            return Err(Diagnostic::new(Code::CapturedTableChanged, format!("{text}, but '{BEHAVIOR}' is 'exception'"))
+                .at(self.span)
+                .hint("take the change back, or set that option to 'lenient' to follow it"));
+        }
+        out.changes.push(text);
+        Ok(())
+    }
+}
+
+/// Why a table can't be copied.
+fn obstacle(table: &ListedTable) -> Option<&'static str> {
+    let (description, columns) = (&table.description, table.description.schema.fields());
+    if description.primary_key.is_empty() {
+        Some("it has no primary key")
+    } else if description.primary_key.iter().any(|column| description.unsupported.contains(column)) {
+        Some("its primary key has a column that cannot be read")
+    } else if BTreeSet::from_iter(columns.iter().map(|column| column.name().to_lowercase())).len() < columns.len() {
+        Some("the names of two columns differ only in letter case")
+    } else {
+        // The names of a plan's nodes end in '#' and a number.
+        table.full_name().contains('#').then_some("its name has a '#'")
+    }
+}

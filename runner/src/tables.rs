@@ -1,0 +1,54 @@
+//! Notices that the tables of a copied database have changed, so that the job must be planned anew.
+
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_planner::plan::JobPlan;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// A check is followed by a pause of so many times its length, which bounds the load on the server.
+const PAUSE_FACTOR: u32 = 20;
+
+/// Asks the sources on a thread of its own, until it finds a change or is dropped.
+#[derive(Debug)]
+pub struct TableWatch {
+    change: Arc<OnceLock<String>>,
+    _alive: Sender<()>,
+}
+
+impl TableWatch {
+    /// `None` if the job copies no database.
+    pub fn start(plan: &JobPlan) -> Result<Option<Self>> {
+        let Some(check) = plan.table_check() else { return Ok(None) };
+        let (change, (alive, dropped)) = (Arc::new(OnceLock::new()), channel());
+        let this = Self { change: Arc::clone(&change), _alive: alive };
+        let watch = move || {
+            let (mut pause, mut has_warned) = (CHECK_INTERVAL, false);
+            while change.get().is_none() && dropped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                let began = Instant::now();
+                match check.change() {
+                    Ok(found) => found.into_iter().for_each(|found| drop(change.set(found))),
+                    // The source says itself that it waits for its server.
+                    Err(error) if error.code == Code::SourceUnavailable || std::mem::replace(&mut has_warned, true) => {}
+                    Err(error) => tracing::warn!(code = %error.code, "cannot look for new and altered tables: {}", error.message),
+                }
+                pause = (began.elapsed() * PAUSE_FACTOR).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX);
+            }
+        };
+        std::thread::Builder::new().name("tables".to_owned()).spawn(watch).map_err(Diagnostic::internal)?;
+        Ok(Some(this))
+    }
+
+    /// The change that it has found. Never blocks.
+    pub fn change(&self) -> Option<String> {
+        self.change.get().cloned()
+    }
+
+    /// Asks the sources now. Call it when a run has failed, as a source may meet a change before the watch does.
+    pub fn check(plan: &JobPlan) -> Option<String> {
+        plan.table_check()?.change().ok()?
+    }
+}
