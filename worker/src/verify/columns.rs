@@ -155,7 +155,8 @@ fn in_database(written: &Field, stored: &Field, store: Store) -> Option<Change> 
             cut(6 - i32::from(least_digits(stored)), if is_counted_from_2000 { POSTGRES_EPOCH_US } else { i64::MIN })
         }
         // The digits of MySQL's TIME are not described.
-        (T::Timestamp(..), T::Date32) | (T::Time64(_), T::Utf8View) if name != "text" => return None,
+        (T::Time64(_), _) if store == Store::MySql && least_digits(written) > 0 => return None,
+        (T::Timestamp(..), T::Date32) => return None,
         _ if name == "binary" => Change::Trim,
         _ => Change::None,
     })

@@ -1,5 +1,6 @@
 //! Plans the job that is verified, and keeps the declarations of its tables.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -96,7 +97,6 @@ pub(super) struct Planned {
 }
 
 impl Planned {
-    /// The only place where the job's SQL is planned.
     fn new(planner: &Planner, sql: &str) -> Result<Self, Diagnostics> {
         let recorder = Arc::new(Recorder::default());
         let plan = planner.clone().program(recorder.clone()).plan(sql)?;
@@ -128,7 +128,7 @@ pub(super) struct VerifiedJob<'s> {
     session: &'s Session<'s>,
     planner: Planner,
     /// Set if there is a checkpoint.
-    pub checkpoints: Option<PathBuf>,
+    checkpoints: Option<PathBuf>,
     pub tables: Vec<Table>,
     pub skipped: Vec<TableReport>,
     /// The time between two rounds.
@@ -139,21 +139,26 @@ impl<'s> VerifiedJob<'s> {
     pub fn open(session: &'s Session<'s>) -> Result<Self, Diagnostics> {
         let (sql, arguments) = (&session.file.sql, session.arguments);
         let mut planner = planning::planner(session.file, &session.given, session.cores);
-        let mut planned = Planned::new(&planner, sql);
-        let fresh = planned.as_ref().ok().map(|planned| &planned.plan);
-        let location = checkpoint_location(arguments.checkpoint_dir.as_deref(), fresh, &planner, sql);
+        let fresh = planner.plan(sql).ok();
+        let location = checkpoint_location(arguments.checkpoint_dir.as_deref(), fresh.as_ref(), &planner, sql);
         // The job's own setting may name a folder of another machine.
         let location = location.filter(|path| arguments.checkpoint_dir.is_some() || is_remote(path) || has_checkpoint(path));
-        let stored = location.as_deref().map(|location| stored_plan(session.console, &planner, location)).transpose()?;
+        let stored = location.as_deref().map(|location| stored_job(session.console, &planner, location)).transpose()?;
+        let (stored, record) = stored.unzip();
         // A job that resumes may keep the types and the rules that it began with.
         let is_older = |stored: &&JobPlan| {
-            !stored.withheld_rules().is_empty() || fresh.is_none_or(|fresh| fresh.edition() != stored.edition())
+            !stored.withheld_rules().is_empty() || fresh.as_ref().is_none_or(|fresh| fresh.edition() != stored.edition())
         };
         if let Some(stored) = stored.as_ref().filter(is_older) {
             planner = planner.edition(stored.edition()).version(stored.version());
-            planned = Planned::new(&planner, sql);
         }
-        let planned = planned?;
+        // A copied database may have tables and columns that the job has not noticed yet.
+        planner = match record {
+            Some(record) => planner.stored_tables(&record),
+            None if fresh.is_some_and(|fresh| fresh.table_check().is_some()) => planner.current_tables(sql)?,
+            None => planner,
+        };
+        let planned = Planned::new(&planner, sql)?;
         let (tables, skipped) = tables::choose(&planned, stored.as_ref(), &arguments.tables)?;
         let wait = arguments.wait.unwrap_or(planned.plan.settings.checkpoint_interval.max(WAIT_MIN));
         Ok(Self { session, planner, checkpoints: location, tables, skipped, wait })
@@ -162,6 +167,26 @@ impl<'s> VerifiedJob<'s> {
     /// A plan whose sources and operators have not run yet.
     pub fn plan(&self) -> Result<Planned, Diagnostics> {
         Planned::new(&self.planner, &self.session.file.sql)
+    }
+
+    /// The checkpoint directory, if it is on this machine.
+    pub fn local_checkpoints(&self) -> Option<&Path> {
+        self.checkpoints.as_deref().filter(|location| !is_remote(location))
+    }
+
+    /// Whether its local checkpoint directory is known to be unused.
+    pub fn is_stopped(&self) -> bool {
+        self.local_checkpoints().is_some_and(|folder| SavepointSource::open(folder, &|_| {}).is_ok_and(|job| !job.is_running()))
+    }
+
+    /// The output that the job has prepared and not committed yet, as far as a local checkpoint tells. `None` if that can't be read
+    /// just now.
+    pub fn uncommitted(&self) -> Option<BTreeSet<(String, String)>> {
+        let Some(folder) = self.local_checkpoints().filter(|_| !self.is_stopped()) else { return Some(BTreeSet::new()) };
+        let stored = StoredCheckpoint::open(folder).ok()??;
+        let parts = stored.checkpoint().parts.iter().enumerate().filter(|(worker, _)| !stored.is_published(*worker));
+        let output = parts.flat_map(|(_, part)| part.output(stored.version()));
+        Some(output.flat_map(|(_, sink, pieces)| pieces.iter().map(move |piece| (sink.to_owned(), piece.clone()))).collect())
     }
 
     pub fn pin_checkpoint(&self) -> Result<Pinned, Diagnostics> {
@@ -181,13 +206,15 @@ fn has_checkpoint(directory: &Path) -> bool {
     directory.is_dir() && !matches!(StoredCheckpoint::open(directory), Ok(None))
 }
 
-fn stored_plan(console: &Console, planner: &Planner, location: &Path) -> Result<JobPlan, Diagnostics> {
+/// The plan and the record of the newest checkpoint.
+fn stored_job(console: &Console, planner: &Planner, location: &Path) -> Result<(JobPlan, String), Diagnostics> {
+    let read = |stored: &StoredCheckpoint| Ok((plan_of(planner, stored)?, stored.record().unwrap_or_default().to_owned()));
     if is_remote(location) || !has_checkpoint(location) {
-        return plan_of(planner, &open_stored(console, location)?.1);
+        return read(&open_stored(console, location)?.1);
     }
     // Unlike a plain read, this is repeated while the running job replaces its files.
     let pinned = SavepointSource::open(location, &|text| console.info(text))?.newest()?;
-    plan_of(planner, pinned.ok_or_else(|| Diagnostic::internal("the checkpoint is gone"))?.checkpoint())
+    read(pinned.ok_or_else(|| Diagnostic::internal("the checkpoint is gone"))?.checkpoint())
 }
 
 fn plan_of(planner: &Planner, checkpoint: &StoredCheckpoint) -> Result<JobPlan, Diagnostics> {

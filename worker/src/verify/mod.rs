@@ -26,8 +26,6 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tiderace_crds::MemorySize;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
-use tiderace_engine::runtime::remote::is_remote;
-use tiderace_engine::runtime::savepoint::SavepointSource;
 
 use self::job::VerifiedJob;
 use self::metrics::Metrics;
@@ -144,6 +142,9 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
     reports.extend(job.skipped.iter().cloned());
     report::print(session, &reports);
     let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
+    if !differing.is_empty() && job.is_stopped() {
+        session.say("the job is not running, so its targets may only be behind");
+    }
     if !session.arguments.repair || differing.is_empty() {
         return Ok(reports);
     }
@@ -173,14 +174,13 @@ fn request_repair(session: &Session<'_>, job: &VerifiedJob<'_>, differing: &[usi
     let mut names = Vec::from_iter(differing.iter().flat_map(|at| job.tables[*at].resynchronized.iter().cloned()));
     names.sort();
     names.dedup();
-    let Some(directory) = job.checkpoints.as_deref().filter(|location| !is_remote(location)) else {
+    let Some(directory) = job.local_checkpoints() else {
         session.say("cannot repair from here, as the job has no local checkpoint directory; in a cluster, run:");
         session.say(&format!("kubectl tiderace resync {} {}", session.file.name, names.join(" ")));
         return Ok(false);
     };
-    let console = session.console;
-    crate::resync::request(console, directory, &names)?;
-    Ok(SavepointSource::open(directory, &|text| console.info(text))?.is_running())
+    crate::resync::request(session.console, directory, &names)?;
+    Ok(!job.is_stopped())
 }
 
 fn exit_of(reports: &[TableReport]) -> Exit {

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use tiderace_engine::error::{Diagnostics, Result};
 use tiderace_engine::sync::lock;
@@ -22,6 +23,9 @@ use crate::output::progress::{counted, duration};
 const STABLE_ROUNDS_AT_REST: u64 = 3;
 const STABLE_ROUNDS_UNDER_LOAD: u64 = 8;
 const ROUNDS_MAX: u64 = 50;
+/// How long a round waits for output that the job holds back.
+const COMMIT_TIME_MAX: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The values of this many more keys are kept than are shown, as some may change in the last round.
 const SPARE_KEYS: usize = 16;
 /// Progress is checked once for this many records.
@@ -107,16 +111,24 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
                 Ok(())
             }
         })?;
-        let (found, next) = (suspects.insert(found), patience.after(&totals, &scopes));
+        let (found, mut next) = (suspects.insert(found), patience.after(&totals, &scopes));
         for (_, Collector { table, .. }) in &open {
             reports[*table].rows = totals[*table].rows;
+        }
+        if next == Next::Round {
+            let keys = counted(totals.iter().map(|totals| totals.suspects).sum(), "key");
+            session.say(&format!(
+                "round {}: {keys} to check again; waiting {} for the job to commit",
+                patience.rounds,
+                duration(job.wait)
+            ));
+            next = await_commit(session, job)?;
         }
         if next != Next::Round {
             let stable_rounds = if next == Next::Report { patience.stable_rounds() } else { u64::MAX };
             conclude(found, stable_rounds, &open, &mut reports, usize::from(session.arguments.keys))?;
             for report in reports.iter_mut().filter(|report| next == Next::GiveUp && report.changing > 0) {
-                report.failure =
-                    Some(format!("the job was still catching up after {ROUNDS_MAX} rounds; verify it later, or raise --wait"));
+                report.failure = Some("the job is still catching up; verify it later, or raise --wait".to_owned());
             }
             return Ok(reports);
         }
@@ -124,16 +136,28 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         targets.iter_mut().zip(&totals).filter(|(_, totals)| totals.suspects == 0).for_each(|(target, _)| *target = None);
         let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
         wanted = most_stable(found, chosen.len(), count)?;
-        // An irregular wait keeps the rounds out of step with writers that have a period.
-        let wait = job.wait.mul_f64(1.0 + f64::from(RandomState::new().hash_one(0) as u8) / 1024.0);
-        let keys = counted(totals.iter().map(|totals| totals.suspects).sum(), "key");
-        session.say(&format!(
-            "round {}: {keys} to check again; waiting {} for the job to commit",
-            patience.rounds,
-            duration(wait)
-        ));
-        session.sleep(wait)?;
     }
+}
+
+/// Waits between two rounds, and then until the job has committed the output that it had before. Sinks hold it back during a
+/// snapshot or a large transaction, so their targets only seem to be at rest.
+fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
+    let (began, mut held) = (Instant::now(), job.uncommitted());
+    // An irregular wait keeps the rounds out of step with writers that have a period.
+    session.sleep(job.wait.mul_f64(1.0 + f64::from(RandomState::new().hash_one(0) as u8) / 1024.0))?;
+    while began.elapsed() < job.wait.saturating_mul(2).saturating_add(COMMIT_TIME_MAX) {
+        if let Some(now) = job.uncommitted() {
+            let held = held.get_or_insert_with(|| now.clone());
+            held.retain(|piece| now.contains(piece));
+            if held.is_empty() {
+                return Ok(Next::Round);
+            }
+        }
+        session
+            .tick(|| "waiting for the job to commit what it has read, as after a snapshot or a large transaction".to_owned())?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(Next::GiveUp)
 }
 
 fn collector(table: usize, target: &Target<'_>, sorter: &Arc<Mutex<Sorter>>, wanted: &[Suspect]) -> Collector {

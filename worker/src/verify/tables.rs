@@ -16,6 +16,8 @@ use super::sources;
 
 /// The options that name a target's server.
 const ADDRESSES: [&str; 4] = ["url", "properties.bootstrap.servers", "uri", "warehouse"];
+/// How many tables a hint lists.
+const NAMES_MAX: usize = 20;
 
 /// A target that can be compared.
 pub(super) struct Table {
@@ -103,12 +105,22 @@ pub(super) fn choose(
     if !errors.is_empty() && (tables.is_empty() || !names.is_empty()) { Err(Diagnostics(errors)) } else { Ok((tables, skipped)) }
 }
 
+/// A table of a catalog may be named by the last parts of its name.
 fn find<'s>(sinks: &BTreeMap<&'s str, Vec<usize>>, name: &str) -> Result<&'s str, Diagnostic> {
-    let exact = sinks.keys().find(|known| **known == name);
-    exact.or_else(|| sinks.keys().find(|known| known.eq_ignore_ascii_case(name))).copied().ok_or_else(|| {
-        Diagnostic::new(Code::UnknownTable, format!("the job writes no table `{name}`"))
-            .hint(format!("it writes: {}", Vec::from_iter(sinks.keys().copied()).join(", ")))
-    })
+    let ending = format!(".{}", name.to_lowercase());
+    let tests: [&dyn Fn(&str) -> bool; 3] =
+        [&|known| known == name, &|known| known.eq_ignore_ascii_case(name), &|known| known.to_lowercase().ends_with(&ending)];
+    let found = tests.map(|test| Vec::from_iter(sinks.keys().copied().filter(|known| test(known))));
+    match found.iter().find(|found| !found.is_empty()).map(Vec::as_slice) {
+        Some([only]) => Ok(*only),
+        Some(several) => Err(Diagnostic::new(Code::AmbiguousName, format!("the job writes several tables named `{name}`"))
+            .hint(format!("name one of: {}", several.join(", ")))),
+        None => {
+            let names = Vec::from_iter(sinks.keys().copied().take(NAMES_MAX).chain((sinks.len() > NAMES_MAX).then_some("…")));
+            Err(Diagnostic::new(Code::UnknownTable, format!("the job writes no table `{name}`"))
+                .hint(format!("it writes: {}", names.join(", "))))
+        }
+    }
 }
 
 /// The error is a clause that can follow "because".
@@ -140,6 +152,10 @@ fn table(
         _ => None,
     });
     let sources: Vec<(&Declaration, &SourceRef)> = sources.collect();
+    // As when a copied database has lost the table. The target then keeps its rows.
+    if sources.is_empty() {
+        return Err("it has no source".to_owned());
+    }
     let obstacle = sources.iter().find_map(|(table, source)| sources::read_once(table, source).err());
     let obstacle = obstacle.or_else(|| nodes.iter().find_map(|at| plan.recomputation_obstacle(*at)));
     if let Some(obstacle) = &obstacle {

@@ -108,6 +108,62 @@ fn values_are_compared_as_the_target_stores_them() {
     assert_eq!(columns, ["at", "c", "j", "u", "x"]);
 }
 
+#[cfg(feature = "full")]
+#[test]
+fn a_copied_database_is_compared_with_its_source() {
+    let (server, site) = (Server::start(), Site::new());
+    server.run(
+        "sql",
+        "CREATE TABLE a (id int PRIMARY KEY, n numeric); INSERT INTO a VALUES (1, 1), (2, 2); CREATE TABLE b (LIKE a INCLUDING ALL);
+         INSERT INTO b TABLE a; ALTER TABLE a REPLICA IDENTITY FULL",
+    );
+    let statements = format!(
+        "CREATE CATALOG ice WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'ice');
+         CREATE CATALOG pg WITH ('type' = 'jdbc', 'base-url' = 'jdbc:postgresql://127.0.0.1:{}', 'default-database' = 'tiderace', {LOGIN});
+         CREATE DATABASE ice.copy AS DATABASE pg.tiderace INCLUDING ALL TABLES /*+ OPTIONS('slot.name' = 's', 'schema-name' = 'public') */;",
+        server.port
+    );
+    site.write_sql("job", &statements);
+    let mut job = site.start("run job.sql --checkpoint-dir state");
+    job.until("equal tables", || command(&site, &["verify", "job.sql", "--wait", "1ms"]).exit == 0);
+    job.stop();
+    server.run("sql", "DELETE FROM b WHERE id = 1; UPDATE b SET n = 2.0; INSERT INTO b VALUES (3); CREATE TABLE c (id int)");
+    let flags = "--checkpoint-dir state --wait 1ms";
+    assert_eq!(summary(&verify(&site, flags, 1)), ["ice.copy.a equal 0 0 0", "ice.copy.b different 1 1 1"]);
+    assert_refused(
+        &command(&site, &Vec::from_iter(format!("verify job.sql b --repair {flags}").split(' '))),
+        "at its next start",
+    );
+}
+
+#[test]
+fn output_that_is_not_committed_yet_is_waited_for() {
+    let (server, site) = (Server::start(), Site::new());
+    server.run(
+        "sql",
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE TABLE copy (LIKE t INCLUDING ALL);
+         ALTER TABLE t REPLICA IDENTITY FULL; CREATE TABLE enough ()",
+    );
+    let tables = captured(&server, "t", "id INT") + &target(&server, "copy", "id INT, PRIMARY KEY (id) NOT ENFORCED");
+    let _job = start(&site, &server, &(tables + "INSERT INTO copy SELECT * FROM t;"), "count(*) = 1 FROM copy");
+    let lock = server.spawn(
+        "sql",
+        "DO $$ BEGIN LOCK copy IN SHARE MODE; WHILE NOT EXISTS (TABLE enough) LOOP PERFORM pg_sleep(0.02); END LOOP; END $$",
+    );
+    let await_lock = |which: &str| {
+        let query = format!("SELECT count(*) FROM pg_locks WHERE relation = 'copy'::regclass AND {which}");
+        crate::savepoints::until(which, || server.run("sql", &query) != "0");
+    };
+    await_lock("mode = 'ShareLock' AND granted");
+    server.run("sql", "INSERT INTO t VALUES (2)");
+    await_lock("NOT granted");
+    let mut verifying = site.start("verify job.sql --checkpoint-dir state --wait 1ms");
+    crate::savepoints::until("its wait", || verifying.has_exited() || verifying.notes().contains("to commit what it has read"));
+    server.run("sql", "INSERT INTO enough DEFAULT VALUES");
+    assert!(lock.wait_with_output().unwrap().status.success());
+    verifying.succeeds();
+}
+
 #[test]
 fn under_load_only_real_damage_is_reported() {
     let (server, site) = (Server::start(), Site::new());
