@@ -10,8 +10,8 @@ use tiderace_connect::connect::{OptionSpec, Options, TableSpec, UNCHANGED};
 
 use super::offset::Table;
 use crate::catalog::Attribute;
-use crate::server::{CONNECT_TIMEOUT, PORT, Server};
-use crate::tls::{BINDINGS, Binding, MODES, Mode, Tls};
+use crate::server::Server;
+use crate::tls::{BINDINGS, MODES};
 use crate::{check_refused, refused, values};
 
 const STARTS: &[&str] = &["initial", "latest-offset", "committed-offset", "snapshot"];
@@ -168,25 +168,6 @@ pub fn is_upsert(options: &Options) -> bool {
     matches!(options.choice("changelog-mode", CHANGELOG_MODES), Ok(Some("upsert")))
 }
 
-fn server(options: &Options) -> Result<Server> {
-    let pem = |name: &str| options.text(&format!("debezium.database.{name}")).map(str::to_owned);
-    let mode = options.choice("debezium.database.sslmode", MODES)?.and_then(Mode::named).unwrap_or_default();
-    let binding = options.choice(BINDING, BINDINGS)?.and_then(Binding::named).unwrap_or_default();
-    Ok(Server {
-        host: options.required("hostname")?.to_owned(),
-        port: options.parsed("port", "a port", |text| text.parse().ok())?.unwrap_or(PORT),
-        database: options.required("database-name")?.to_owned(),
-        user: options.required("username")?.to_owned(),
-        password: options.text("password").unwrap_or_default().to_owned(),
-        tls: Tls { mode, binding, roots: pem("sslrootcert"), certificate: pem("sslcert"), key: pem("sslkey") },
-        connect_timeout: options.duration("connect.timeout")?.unwrap_or(CONNECT_TIMEOUT),
-        // Back-pressure can prolong a snapshot query indefinitely.
-        settings: vec![("statement_timeout".to_owned(), "0".to_owned())],
-        is_secret: options.secret_name("hostname").is_some(),
-        ..Server::default()
-    })
-}
-
 impl Settings {
     pub fn read(table: &TableSpec<'_>) -> Result<Self> {
         let options = table.options;
@@ -234,7 +215,7 @@ impl Settings {
         Ok(Self {
             name: table.name.to_owned(),
             span: options.span("slot.name"),
-            server: server(options)?,
+            server: Server::of_capture(options)?,
             takes_over: options.bool(TAKE_OVER)?.unwrap_or(false),
             has_failover: options.bool(FAILOVER)?.unwrap_or(true),
             accepted_publication: options.text(ACCEPT_PUBLICATION).map(str::to_owned),

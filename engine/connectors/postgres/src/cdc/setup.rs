@@ -6,7 +6,7 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::offset::{LogOffset, Table, lsn_text, parse_lsn};
 use super::options::{Origin, Settings, Start};
-use crate::catalog::{attributes, find};
+use crate::catalog::{attributes, find, named};
 use crate::connection::{Connection, list, literal, parsed};
 use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
 
@@ -36,13 +36,6 @@ pub const NEW_SNAPSHOT: &str =
 
 pub fn gone(message: String) -> Fault {
     Diagnostic::new(Code::ChangesGone, message).hint(NEW_SNAPSHOT).into()
-}
-
-/// A condition on `column`: that it is `name`, or else, if no row of `exact` has that name, that it matches it as a pattern.
-fn named(connection: &mut Connection, column: &str, name: &str, exact: &str) -> PgResult<String> {
-    let is_equal = format!("{column} = {}", literal(name));
-    let exists: bool = connection.value(&format!("SELECT EXISTS (SELECT FROM {exact} AND {is_equal})::text"))?;
-    Ok(if exists { is_equal } else { format!("{column} ~ {}", literal(&format!("^(?:{name})$"))) })
 }
 
 /// The OID, schema, name and kind of the tables that the options name.
