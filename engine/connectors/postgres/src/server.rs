@@ -12,7 +12,7 @@ use crate::tls::{BINDINGS, Binding, MODES, Mode, Tls};
 pub const PORT: u16 = 5432;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Server {
     pub host: String,
     pub port: u16,
@@ -102,14 +102,19 @@ impl Server {
 
 /// A search path as `SET` takes it. `set_config` would take the text as it is, but returns a row and takes a snapshot.
 pub fn schema_list(path: &str) -> String {
+    list(names(path, ',').iter().map(|name| literal(name)))
+}
+
+/// The names in a list of identifiers, as the server reads them in a search path or a `regclass`.
+pub fn names(text: &str, separator: char) -> Vec<String> {
     let mut is_quoted = false;
-    let names = path.split(|letter| {
+    let names = text.split(|letter| {
         is_quoted ^= letter == '"';
-        letter == ',' && !is_quoted
+        letter == separator && !is_quoted
     });
-    list(names.map(str::trim).map(|name| match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
-        Some(name) => literal(&name.replace("\"\"", "\"")),
-        None => literal(&name.to_ascii_lowercase()),
+    Vec::from_iter(names.map(str::trim).map(|name| match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
+        Some(name) => name.replace("\"\"", "\""),
+        None => name.to_ascii_lowercase(),
     }))
 }
 

@@ -56,7 +56,7 @@ impl Binding {
 
 /// Each of the three texts is PEM, or the path of a file with PEM or DER. Files are read for each connection, as certificates are
 /// renewed.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Tls {
     pub mode: Mode,
     pub binding: Binding,

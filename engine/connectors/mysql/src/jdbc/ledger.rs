@@ -22,10 +22,12 @@ use tiderace_connect::table_files;
 
 use super::apply::Changes;
 use super::changes::{Batch, Layout};
+use super::evolution;
 use super::records::{self, Record};
 use super::session::Session;
 use super::sink::Settings;
 use super::target::Target;
+use super::url::TableName;
 use crate::client::{Attempt, Connection, Fault};
 
 /// Holds the count of commits at the last checkpoint, and the record that has it.
@@ -179,11 +181,19 @@ impl Ledger {
     pub fn claim(settings: &Arc<Settings>, run: &JobRun) -> Result<Arc<Self>> {
         let Settings { address, table, commit_table, schema, key, delivery, .. } = &**settings;
         let session = Session::of(run, &address.server);
-        let target = session.persist(0, |connection| Target::read(connection, table, schema, key))?;
         let published = settings.checkpoints(run).map(|checkpoints| Published::new(settings, checkpoints)).transpose()?;
         let generation = run.generation().filter(|_| published.is_some() || delivery.keeps_records);
         let history = run.write_history().filter(|_| generation.is_some() && !key.is_empty());
         let (name, label) = (table.to_string(), format!("table {table}"));
+        let owner = generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner"));
+        if settings.evolves_schema && session.persist(0, |connection| evolution::prepare(connection, settings, run))? {
+            // Ends the transaction of an earlier run, which would block the statement.
+            session.persist(START_RETRIES, |connection| {
+                session.transact(connection, |connection| check_order(owner.as_ref(), run, connection, Record::peek), |_| Ok(()))
+            })?;
+            evolution::alter(&session, settings, run)?;
+        }
+        let target = session.persist(0, |connection| Target::read(connection, table, schema, key))?;
         // No identity of a table outlasts an `ALTER TABLE`, so the record `rows` stands in.
         let identity = TargetIdentity { id: String::new(), server: String::new(), storage: String::new(), partitions: 0 };
         // A parent's delete may cascade before the job's own deletes arrive.
@@ -198,7 +208,7 @@ impl Ledger {
                 folder: run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone()),
                 stored: Mutex::default(),
             }),
-            owner: generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner")),
+            owner,
             stamps: history
                 .filter(|_| delivery.keeps_records && (published.is_none() || run.has_updates()))
                 .map(|history| (Record::new(commit_table, history.job(), &name, "stamp"), history.clone())),
@@ -214,7 +224,7 @@ impl Ledger {
             if generation.is_some() || this.published.is_some() {
                 records::create(connection, commit_table)?;
             }
-            let check_run = |connection: &mut Connection| this.check_order(run, connection, Record::peek);
+            let check_run = |connection: &mut Connection| check_order(this.owner.as_ref(), run, connection, Record::peek);
             this.session.transact(connection, check_run, |connection| this.take_over(connection, run))
         })?;
         if this.published.is_some() {
@@ -226,7 +236,7 @@ impl Ledger {
     fn take_over(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
         let (token, is_resumed) =
             (self.session.token, run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0));
-        self.check_order(run, connection, Record::lock)?;
+        check_order(self.owner.as_ref(), run, connection, Record::lock)?;
         if let Some((record, generation)) = self.owner.as_ref().zip(run.generation()) {
             record.store(connection, &format!("{} {} {token}", generation.series, generation.run))?;
         }
@@ -242,18 +252,6 @@ impl Ledger {
             self.check_rows(connection, &created)?;
         }
         self.note(connection, &created, self.stamps.as_ref().map(|(_, history)| history.origin()))
-    }
-
-    /// Of several workers, a lower run gives up.
-    fn check_order(
-        &self,
-        run: &JobRun,
-        connection: &mut Connection,
-        read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
-    ) -> Attempt<()> {
-        let Some((record, own)) = self.owner.as_ref().zip(run.generation()) else { return Ok(()) };
-        let is_later = |[series, number, _]: [u64; 3]| series != 0 && series == own.series && number > own.run;
-        if read(record, connection)?.is_some_and(is_later) { Err(superseded(record)) } else { Ok(()) }
     }
 
     fn check_owner(
@@ -361,14 +359,16 @@ impl Ledger {
         self.held.release();
         self.check_committed()?;
         *lock(&self.pending) = Some((version, pieces.to_vec()));
-        let mut rest = self.members();
-        if !rest.iter().all(|member| lock(&member.pending).as_ref().is_some_and(|(of, _)| *of == version)) {
+        let is_ready = |member: Arc<Self>| lock(&member.pending).as_ref().is_some_and(|(of, _)| *of == version);
+        // Begins with the sinks that get a version last.
+        if !lock(&self.session.members).iter().rev().filter_map(Weak::upgrade).all(is_ready) {
             return Ok(());
         }
-        let mut sorted = Vec::new();
+        let (mut rest, mut sorted) = (self.members(), Vec::new());
         while !rest.is_empty() {
             // In a cycle any table may come first.
-            let root = rest.iter().position(|child| !rest.iter().any(|other| child.target.parents.contains(&other.target.name)));
+            let is_left = |parent: &TableName| rest.iter().any(|other| other.target.name == *parent);
+            let root = rest.iter().position(|child| !child.target.parents.iter().any(is_left));
             let member = rest.remove(root.unwrap_or(0));
             let pieces = lock(&member.pending).take().map(|(_, pieces)| pieces).filter(|pieces| !pieces.is_empty());
             sorted.extend(pieces.map(|pieces| (member, pieces)));
@@ -449,6 +449,18 @@ impl Ledger {
     fn members(&self) -> Vec<Arc<Self>> {
         lock(&self.session.members).iter().filter_map(Weak::upgrade).collect()
     }
+}
+
+/// Of several workers, a lower run gives up.
+fn check_order(
+    owner: Option<&Record>,
+    run: &JobRun,
+    connection: &mut Connection,
+    read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
+) -> Attempt<()> {
+    let Some((record, own)) = owner.zip(run.generation()) else { return Ok(()) };
+    let is_later = |[series, number, _]: [u64; 3]| series != 0 && series == own.series && number > own.run;
+    if read(record, connection)?.is_some_and(is_later) { Err(superseded(record)) } else { Ok(()) }
 }
 
 fn read_stamp(connection: &mut Connection, record: &Record) -> Attempt<Option<WriteStamp>> {

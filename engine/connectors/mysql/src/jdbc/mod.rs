@@ -2,12 +2,14 @@
 
 mod apply;
 mod changes;
+mod evolution;
 mod ledger;
 mod records;
 mod session;
 mod sink;
 mod source;
 mod target;
+mod types;
 pub mod url;
 mod values;
 

@@ -10,7 +10,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_base::sync::lock;
-use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery};
+use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::table_options::ON_ERROR;
 use tiderace_connect::connect::{
@@ -39,6 +39,7 @@ pub struct Settings {
     pub key: Vec<usize>,
     pub delivery: Delivery,
     pub skips_rows: bool,
+    pub evolves_schema: bool,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
     refused: AtomicU64,
@@ -75,6 +76,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         key: spec.primary_key.clone(),
         delivery: Delivery::read(options)?,
         skips_rows: options.choice(ON_ERROR, &["fail", "skip"])? == Some("skip"),
+        evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
         unsent: AtomicU64::new(0),
         refused: AtomicU64::new(0),
         address,

@@ -68,6 +68,11 @@ impl Columns {
         Ok(Self { table, all, key: key.to_vec() })
     }
 
+    /// For a worker that gets no rows.
+    pub fn none(table: String) -> Self {
+        Self { table, all: Vec::new(), key: Vec::new() }
+    }
+
     fn key(&self) -> impl Iterator<Item = &Column> {
         self.key.iter().map(|at| &self.all[*at])
     }

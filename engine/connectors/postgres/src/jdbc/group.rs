@@ -76,7 +76,7 @@ impl Member {
         });
         let mut members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
         // A sink of an earlier run may not have been dropped yet.
-        let is_replaced = |old: &Self| old.job == member.job && old.settings.name == settings.name;
+        let is_replaced = |old: &Self| old.settings.name == settings.name && old.job == member.job;
         members.retain(|old| old.upgrade().is_some_and(|old| !is_replaced(&old)));
         members.push(Arc::downgrade(&member));
         Ok(member)
@@ -87,20 +87,20 @@ impl Member {
         self.held.release();
         self.check_committed()?;
         *self.pending() = Some((version, pieces.to_vec()));
-        let group = self.group();
-        if !group.iter().all(|member| member.pending().as_ref().is_some_and(|(of, _)| *of == version)) {
+        if self.has_peer(|other| other.pending().as_ref().is_none_or(|(of, _)| *of != version)) {
             return Ok(None);
         }
         let with_pieces = |member: Arc<Self>| {
             let pieces = member.pending().take().map(|(_, pieces)| pieces).unwrap_or_default();
             (member, pieces)
         };
-        Ok(Some(linked(group).into_iter().map(|members| members.into_iter().map(with_pieces).collect()).collect()))
+        Ok(Some(linked(self.group()).into_iter().map(|members| members.into_iter().map(with_pieces).collect()).collect()))
     }
 
     /// Whether the pieces wait for a later checkpoint. All members of a group give the same answer.
     pub fn holds_back(self: &Arc<Self>, pieces: &[String]) -> Result<bool> {
-        if self.group().iter().any(|member| member.settings.delivery.allows_partial_commits) {
+        let allows_partial_commits = |member: &Self| member.settings.delivery.allows_partial_commits;
+        if allows_partial_commits(self) || self.has_peer(allows_partial_commits) {
             return Ok(false);
         }
         self.held.hold(&self.settings.name, pieces).map(|()| true)
@@ -126,13 +126,21 @@ impl Member {
     fn group(self: &Arc<Self>) -> Vec<Arc<Self>> {
         let mut others: Vec<_> =
             MEMBERS.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect();
-        others.retain(|other| {
-            other.job == self.job
-                && other.settings.name != self.settings.name
-                && other.settings.server.is_same_login(&self.settings.server)
-        });
+        others.retain(|other| self.is_peer(other));
         others.push(self.clone());
         others
+    }
+
+    /// Begins with the sinks that get a version last.
+    fn has_peer(&self, is_wanted: impl Fn(&Self) -> bool) -> bool {
+        let members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
+        members.iter().rev().filter_map(Weak::upgrade).any(|other| is_wanted(&other) && self.is_peer(&other))
+    }
+
+    fn is_peer(&self, other: &Self) -> bool {
+        other.job == self.job
+            && other.settings.name != self.settings.name
+            && other.settings.server.is_same_login(&self.settings.server)
     }
 
     fn refers_to(&self, other: &Self) -> bool {

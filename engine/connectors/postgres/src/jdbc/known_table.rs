@@ -21,6 +21,11 @@ impl KnownTable {
         Ok(Some(Self { record, target: target.to_owned() }))
     }
 
+    /// Call it before the table is altered. That may give it new storage, which would look like a truncation if it has no rows.
+    pub fn before_rewrite(&self, connection: &mut Connection) -> PgResult<()> {
+        self.record.check(&TargetIdentity { storage: String::new(), ..identify(connection, &self.target)? }, || Ok(true))
+    }
+
     /// Call it before each transaction that writes rows.
     pub fn before_write(&self, connection: &mut Connection) -> PgResult<()> {
         self.record.check(&identify(connection, &self.target)?, || may_have_rows(connection, &self.target))?;

@@ -2,10 +2,12 @@
 
 mod block;
 mod columns;
+mod evolution;
 mod fence;
 mod group;
 mod known_table;
 mod ledger;
+mod link;
 mod lookup;
 mod ordered;
 mod receipts;
@@ -13,6 +15,7 @@ mod refusals;
 mod sink;
 mod source;
 mod stamps;
+mod types;
 pub mod url;
 
 use tiderace_base::error::Result;

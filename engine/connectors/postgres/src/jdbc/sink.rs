@@ -9,7 +9,7 @@ use std::time::Instant;
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
-use tiderace_connect::connect::jdbc::Delivery;
+use tiderace_connect::connect::jdbc::{Delivery, SCHEMA_EVOLUTION};
 use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
 use tiderace_connect::connect::{
     ChangelogMode, Changes, CommitRecovery, ConnectorStatus, CoreInit, JobRun, KnownTarget, PlannedSink, RowKind, RunCheckpoints,
@@ -18,16 +18,19 @@ use tiderace_connect::connect::{
 
 use super::block::{Block, Target};
 use super::columns::{Columns, Conversion};
+use super::evolution;
 use super::fence::Fence;
 use super::group::Member;
 use super::known_table::KnownTable;
 use super::ledger::{self, BEGIN, Ledger, Load, LoadSet, commit_table};
+use super::link::Link;
 use super::ordered::{self, Stages};
 use super::receipts::Receipts;
-use super::refusals::{Refusals, advised};
+use super::refusals::Refusals;
 use super::stamps::Stamps;
+use crate::catalog::full_name;
 use crate::connection::Connection;
-use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
+use crate::fault::{PgResult, Stop, Waiting};
 use crate::server::{Preference, Server};
 
 #[derive(Debug)]
@@ -35,13 +38,14 @@ pub struct Settings {
     pub server: Server,
     /// The table's name in the job, and in the database.
     pub name: String,
-    table: String,
-    schema: SchemaRef,
-    key: Vec<usize>,
+    pub table: String,
+    pub schema: SchemaRef,
+    pub key: Vec<usize>,
+    evolves_schema: bool,
     pub delivery: Delivery,
     commit_table: Option<String>,
     refusals: Refusals,
-    waiting: Waiting,
+    pub waiting: Waiting,
     /// Rows that writers have taken, and the database hasn't confirmed.
     unsent: AtomicU64,
     refused: AtomicU64,
@@ -52,8 +56,30 @@ impl Settings {
         self.delivery.keeps_records && !self.key.is_empty()
     }
 
-    fn connect(&self, stop: &Stop) -> PgResult<Connection> {
-        Ok(Connection::open(&self.server, stop)?.reporting_to(&self.waiting))
+    /// `None` unless the sink commits with them.
+    fn checkpoints<'a>(&self, run: &'a JobRun) -> Option<&'a RunCheckpoints> {
+        run.checkpoints.as_ref().filter(|_| self.delivery.is_exactly_once != Some(false))
+    }
+
+    /// Fails with TR-3203 if the table has rows that the volume doesn't account for.
+    fn check_history(&self, connection: &mut Connection, run: &JobRun, table: &str) -> PgResult<()> {
+        let Some(history) = run.write_history().filter(|_| self.is_fenced()) else { return Ok(()) };
+        if let Some(RunCheckpoints { job, version, .. }) = self.checkpoints(run) {
+            let last = ledger::last_commit(connection, self.commit_table.as_deref(), table, job, &self.name)?;
+            // The ledger refuses an old copy, which no option overrides.
+            if last.is_some_and(|last| last > *version) {
+                return Ok(());
+            }
+        }
+        Stamps::check(connection, table, history, run.has_updates())
+    }
+
+    /// Ends the commit of an earlier run that holds its locks.
+    fn evict(&self, connection: &mut Connection, run: &JobRun, table: &str) -> PgResult<()> {
+        let Some(checkpoints) = self.checkpoints(run) else { return Ok(()) };
+        let table = commit_table(connection, self.commit_table.as_deref(), table)?;
+        let number = run.generation().filter(|generation| generation.series != 0).map(|generation| generation.run);
+        ledger::evict(connection, &table, &self.name, checkpoints, number)
     }
 
     fn note_sent(&self, rows: u64, refused: u64) {
@@ -83,6 +109,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         } else {
             options.text("sink.commit-table").map(str::to_owned)
         },
+        evolves_schema: options.bool(SCHEMA_EVOLUTION)?.unwrap_or(false),
         refusals: Refusals::read(options)?,
         waiting: Waiting::default(),
         unsent: AtomicU64::new(0),
@@ -92,38 +119,6 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         delivery,
     };
     Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default(), member: Mutex::default() }))
-}
-
-/// A connection that is reopened when it breaks.
-struct Link {
-    settings: Arc<Settings>,
-    stop: Stop,
-    connection: Option<Connection>,
-}
-
-impl Link {
-    /// Retries a transaction until the server has confirmed it.
-    fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> PgResult<T>) -> Result<T> {
-        let Settings { server, waiting, delivery, .. } = &*self.settings;
-        let mut failures = 0;
-        loop {
-            let connection = self.connection.take().map_or_else(|| self.settings.connect(&self.stop), Ok);
-            let paused = match connection.and_then(|mut connection| Ok((transaction(&mut connection)?, connection))) {
-                Ok((answer, connection)) => {
-                    self.connection = Some(connection);
-                    waiting.set(None);
-                    return Ok(answer);
-                }
-                Err(Fault::Unavailable(why)) if u64::from(failures) < delivery.retries_max => {
-                    waiting.set(Some(format!("{server}: {why}")));
-                    pause(failures, &self.stop)
-                }
-                Err(fault) => Err(fault),
-            };
-            paused.map_err(|fault| advised(fault, |fault| fault.diagnose(server, Code::SinkUnavailable)))?;
-            failures += 1;
-        }
-    }
 }
 
 /// State set up at the start of a run.
@@ -185,7 +180,7 @@ impl JdbcSink {
     }
 
     fn become_publisher(&self, run: &mut Run, checkpoints: &RunCheckpoints, number: Option<u64>) -> PgResult<()> {
-        let mut connection = run.link.connection.take().map_or_else(|| self.settings.connect(&run.link.stop), Ok)?;
+        let mut connection = run.link.take()?;
         if run.is_resync {
             let table = commit_table(&mut connection, self.settings.commit_table.as_deref(), &run.target.table)?;
             ledger::forgive_losses(&mut connection, &table, &self.settings.name, checkpoints)?;
@@ -194,43 +189,73 @@ impl JdbcSink {
         let (refusals, guards) = (run.refusals.clone(), (run.stamps.clone(), run.known.clone()));
         let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, guards)?;
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&member);
-        (run.role, run.link.connection) = (Role::Publisher(member), Some(connection));
+        run.role = Role::Publisher(member);
+        run.link.keep(connection);
         Ok(())
+    }
+
+    /// Leaves the table to worker 0, which may not have created or altered it yet.
+    fn stand_by(&self, run: &JobRun, link: Link) -> PgResult<Run> {
+        let mut connection = link.take()?;
+        let table = evolution::find(&mut connection, &self.settings.table)?;
+        table.as_ref().map_or(Ok(()), |table| self.settings.check_history(&mut connection, run, table))?;
+        link.keep(connection);
+        let columns = Columns::none(table.unwrap_or_else(|| self.settings.table.clone()));
+        Ok(Run {
+            target: columns.target(),
+            columns,
+            refusals: self.settings.refusals.clone(),
+            is_ordered: false,
+            is_new_target: run.is_new_target(),
+            is_resync: run.is_resync(),
+            stamps: None,
+            known: None,
+            role: Role::Idle,
+            link,
+        })
     }
 
     fn start(&self, run: &JobRun) -> PgResult<Run> {
         let (settings, job) = (&self.settings, run.clone());
         let stop: Stop = Arc::new(move || job.is_aborted());
-        let mut connection = settings.connect(&stop)?;
-        let columns = Columns::read(&mut connection, &settings.table, &settings.schema, &settings.key)?;
-        let target = columns.target();
-        let checkpoints = run.checkpoints.as_ref().filter(|_| settings.delivery.is_exactly_once != Some(false));
-        let history = run.write_history().filter(|_| settings.is_fenced());
-        let check = |connection: &mut Connection| -> PgResult<()> {
-            let Some(history) = history else { return Ok(()) };
-            if let Some(RunCheckpoints { job, version, .. }) = checkpoints {
-                let last = ledger::last_commit(connection, settings.commit_table.as_deref(), &target.table, job, &settings.name)?;
-                // The ledger refuses an old copy, which no option overrides.
-                if last.is_some_and(|last| last > *version) {
-                    return Ok(());
-                }
-            }
-            Stamps::check(connection, &target.table, history, run.has_updates())
+        let (checkpoints, link) = (settings.checkpoints(run), Link::new(settings, stop.clone()));
+        let link = if checkpoints.is_some() { link.shared(run) } else { link };
+        let is_writing = checkpoints.is_none() || run.worker() == 0;
+        if settings.evolves_schema && !is_writing {
+            return self.stand_by(run, link);
+        }
+        let mut connection = link.take()?;
+        let table = match settings.evolves_schema {
+            true => evolution::create(&mut connection, settings, run)?,
+            false => full_name(&mut connection, &settings.table)?,
         };
+        let read_columns = |connection: &mut Connection| Columns::read(connection, &table, &settings.schema, &settings.key);
+        let is_altered = settings.evolves_schema && !evolution::changes(&mut connection, settings, &table)?.is_empty();
+        let columns = (!is_altered).then(|| read_columns(&mut connection)).transpose()?;
+        let history = run.write_history().filter(|_| settings.is_fenced());
         // This check only spares a job that is still running. The one after the fence decides.
-        check(&mut connection)?;
+        settings.check_history(&mut connection, run, &table)?;
         let unfenced = |refusal| run.report_unfenced(refusal, checkpoints.is_some());
         // Before any write, as a transaction of an earlier run may hold locks.
         let fence = match run.generation().filter(|_| settings.is_fenced()) {
             // A sink that has changed to exactly-once delivery still fences its earlier runs.
-            Some(generation) if checkpoints.is_none() || Fence::was_claimed(&mut connection, &target.table, generation)? => {
-                Fence::claim(&mut connection, &target.table, generation, &stop, &unfenced)?
+            Some(generation) if checkpoints.is_none() || Fence::was_claimed(&mut connection, &table, generation)? => {
+                Fence::claim(&mut connection, &table, generation, &stop, &unfenced)?
             }
             _ => None,
         };
         if fence.is_some() {
-            check(&mut connection)?;
+            settings.check_history(&mut connection, run, &table)?;
         }
+        let accepted = settings.delivery.accepted_loss.as_deref();
+        if is_altered {
+            settings.evict(&mut connection, run, &table)?;
+            KnownTable::open(&mut connection, &table, run, accepted)?
+                .map_or(Ok(()), |known| known.before_rewrite(&mut connection))?;
+            evolution::alter(&mut connection, settings, &table, &stop)?;
+        }
+        let columns = columns.map_or_else(|| read_columns(&mut connection), Ok)?;
+        let target = columns.target();
         // Detect a missing privilege or unique index now, not when a checkpoint has rows that can't be sent.
         connection.execute("BEGIN")?;
         Refusals::Fail.apply(&mut connection, &Block::new(target.clone()).take())?;
@@ -238,18 +263,14 @@ impl JdbcSink {
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
         let is_stamped = checkpoints.is_none() || run.has_updates() && run.worker() == 0;
-        if let Some(checkpoints) = checkpoints.filter(|_| is_stamped && history.is_some()) {
+        if is_stamped && history.is_some() {
             // A commit locks the stamp too.
-            let table = commit_table(&mut connection, settings.commit_table.as_deref(), &target.table)?;
-            let number = run.generation().filter(|generation| generation.series != 0).map(|generation| generation.run);
-            ledger::evict(&mut connection, &table, &settings.name, checkpoints, number)?;
+            settings.evict(&mut connection, run, &table)?;
         }
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
-        let accepted = settings.delivery.accepted_loss.as_deref();
         // Only the workers that write keep their record up to date.
-        let is_writing = checkpoints.is_none() || run.worker() == 0;
         let known =
             if is_writing { KnownTable::open(&mut connection, &target.table, run, accepted)?.map(Arc::new) } else { None };
         let role = match checkpoints {
@@ -261,8 +282,9 @@ impl JdbcSink {
             Some(_) => Role::Idle,
         };
         let is_ordered = ordered::is_needed(&mut connection, &target)?;
-        let link =
-            Link { settings: settings.clone(), stop, connection: matches!(role, Role::Unclaimed(_)).then_some(connection) };
+        if checkpoints.is_some() {
+            link.keep(connection);
+        }
         let mut started = Run {
             target,
             columns,
@@ -331,14 +353,17 @@ impl PlannedSink for JdbcSink {
             let outlet = match &run.role {
                 Role::Publisher(member) => Outlet::Outbox(member.ledger.outbox.writer()),
                 Role::AtLeastOnce(fence, receipts) => {
-                    let link = Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None };
+                    let link = Link::new(&self.settings, run.link.stop.clone());
                     let (fence, receipts, stamps, known) =
                         (fence.clone(), receipts.clone(), run.stamps.clone(), run.known.clone());
                     Outlet::Server(link, Box::new(Guards { core: init.core.0.into(), fence, receipts, stamps, known }))
                 }
                 Role::Unclaimed(_) | Role::Idle => Outlet::None,
             };
-            let (target, conversions) = run.columns.select(&schema)?;
+            let (target, conversions) = match run.role {
+                Role::Idle => (run.target.clone(), Vec::new()),
+                _ => run.columns.select(&schema)?,
+            };
             if init.core.0 == 0 {
                 conversions.iter().for_each(Conversion::warn_of_summer_time);
             }
@@ -425,20 +450,15 @@ impl TwoPhaseCommit for JdbcSink {
 impl CommitRecovery for JdbcSink {
     fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
         let settings = &self.settings;
-        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| settings.delivery.is_exactly_once != Some(false)) else {
-            return Ok(None);
-        };
+        let Some(checkpoints) = settings.checkpoints(run) else { return Ok(None) };
         let job = run.clone();
-        let stop: Stop = Arc::new(move || job.is_aborted());
-        let found = settings.connect(&stop).and_then(|mut connection| {
-            let target = Columns::read(&mut connection, &settings.table, &settings.schema, &settings.key)?.target();
-            ledger::last_commit(
-                &mut connection,
-                settings.commit_table.as_deref(),
-                &target.table,
-                &checkpoints.job,
-                &settings.name,
-            )
+        let found = Link::new(settings, Arc::new(move || job.is_aborted())).take().and_then(|mut connection| {
+            let table = match settings.evolves_schema {
+                true => evolution::find(&mut connection, &settings.table)?,
+                false => Some(Columns::read(&mut connection, &settings.table, &settings.schema, &settings.key)?.target().table),
+            };
+            let Some(table) = table else { return Ok(None) };
+            ledger::last_commit(&mut connection, settings.commit_table.as_deref(), &table, &checkpoints.job, &settings.name)
         });
         found.map_err(|fault| fault.diagnose(&settings.server, Code::SinkUnavailable))
     }

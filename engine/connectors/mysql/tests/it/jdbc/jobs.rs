@@ -249,3 +249,66 @@ fn mariadb_is_refused_by_name() {
     assert_fails(job(&format!("{jdbc} {view}")), "TR-3270", "MariaDB");
     assert_fails(job(&format!("{} {view}", server.table("t", "n INT", ""))), "TR-3271", "MariaDB");
 }
+
+const EVOLVES: &str = ", 'sink.schema-evolution' = 'true'";
+
+#[test]
+fn a_created_table_holds_all_values_and_keeps_keys_apart() {
+    let Some(server) = start() else { return };
+    let columns = "k STRING, b BYTES, n BIGINT, a BOOLEAN, c TINYINT, d DECIMAL(38, 35), e FLOAT, f DATE, g TIME(2), \
+                   h TIMESTAMP_LTZ(6), `i``j` STRING, PRIMARY KEY (k, b, n) NOT ENFORCED";
+    let fraction = "1.00000000000000000000000000000000001";
+    finished(&format!(
+        "{} INSERT INTO made SELECT k, x'00ff', 1, true, CAST(-128 AS TINYINT), CAST('{fraction}' AS DECIMAL(38, 35)), CAST(0.5 AS FLOAT),
+           DATE '0001-01-01', TIME '23:59:59.99', TO_TIMESTAMP_LTZ(4102444800123, 3), repeat('😀', 70000)
+         FROM (VALUES ('a'), ('A'), ('a ')) AS t(k)",
+        table(&server, "made", columns, EVOLVES)
+    ));
+    assert_eq!(
+        shop(
+            &server,
+            "SELECT count(*), hex(b), a, c, d, e, f, g, h, length(`i``j`) l FROM made GROUP BY b, a, c, d, e, f, g, h, l"
+        ),
+        [format!("3|00FF|1|-128|{fraction}|0.5|0001-01-01|23:59:59.99|2100-01-01 00:00:00.123000|280000")]
+    );
+    let name = "n".repeat(65);
+    let long = table(&server, &name, "id INT", EVOLVES);
+    assert_fails(job(&format!("{long} INSERT INTO {name} VALUES (1)")), "TR-3005", "64 characters");
+}
+
+#[test]
+fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
+    let Some(server) = start() else { return };
+    shop(
+        &server,
+        "GRANT ALTER, CREATE TEMPORARY TABLES ON shop.* TO writer; CREATE TABLE a (id INT PRIMARY KEY); INSERT INTO a VALUES (100000);
+         CREATE TABLE b (id SMALLINT AUTO_INCREMENT PRIMARY KEY, n DECIMAL(5, 2) NOT NULL DEFAULT 1 COMMENT 'é''\\n,', j JSON, v INT UNSIGNED)",
+    );
+    let folder = tempfile::tempdir().unwrap();
+    let copy = |settings: &str, v: &str| {
+        let columns = format!("ID INT, n DECIMAL(9, 1), j STRING, fresh DATE, v {v}, PRIMARY KEY (ID) NOT ENFORCED");
+        let (a, b) = (server.table("a", "id INT", ""), table(&server, "b", &columns, EVOLVES));
+        job(&format!("{settings} {a} {b} INSERT INTO b (ID, n) SELECT id, 12345678.9 FROM a")).checkpoints(folder.path())
+    };
+    let definition = || {
+        let fields = "column_type, is_nullable, column_default, extra, hex(column_comment)";
+        let query = format!(
+            "SELECT concat_ws(' ', {fields}) FROM information_schema.columns WHERE table_name = 'b' ORDER BY ordinal_position"
+        );
+        Vec::from_iter(shop(&server, &query).iter().map(|line| line.trim().to_owned())).join("; ")
+    };
+    let before = definition();
+    assert_fails(copy("", "STRING"), "TR-3305", "has type int unsigned, which can't be widened to STRING");
+    assert_eq!(definition(), before);
+    let fill = |settings| {
+        let running = copy(settings, "BIGINT").start().unwrap();
+        running.checkpoint().unwrap();
+        until(|| shop(&server, "SELECT id, n = 12345678.9 FROM b"), |rows| rows == &["100000|1"]);
+        running.stop().unwrap();
+    };
+    fill("");
+    assert_eq!(definition(), "int NO auto_increment; decimal(10,2) NO 1.00  C3A9270A2C; json YES; int unsigned YES; date YES");
+    shop(&server, "DROP TABLE b");
+    assert_fails(copy("", "BIGINT"), "TR-3274", "dropped");
+    fill("SET 'resync.b' = '1';");
+}
