@@ -92,3 +92,28 @@ fn what_cannot_be_followed_stops_the_job() {
     server.run("shop", doc! { "create": "g", "timeseries": { "timeField": "at" } });
     assert_fails(job("g"), "TR-3271", "is a timeseries");
 }
+
+#[test]
+fn a_collection_that_was_created_again_is_read_again_on_request() {
+    let Some(server) = Server::start() else { return };
+    for (name, has_images) in [("full", true), ("upserts", false)] {
+        let job = || totals(&server.options(name, has_images), &server.home.path().join(name));
+        let (old, running) = (server.create(name, has_images), job().start().unwrap());
+        old.insert_one(doc! { "k": 1, "v": 1 }).run().unwrap();
+        await_totals(&running, &old);
+        running.checkpoint().unwrap();
+        old.drop().run().unwrap();
+        await_failure(running, "TR-3273", "dropped");
+        let new = server.create(name, has_images);
+        new.insert_one(doc! { "k": 2, "v": 2 }).run().unwrap();
+        assert_fails(job(), "TR-3273", "replaced");
+        // The second start resumes with the new collection.
+        for _ in 0..2 {
+            let running = job().setting("resync.t", "1").start().unwrap();
+            await_totals(&running, &new);
+            await_totals(&running, &new);
+            running.checkpoint().unwrap();
+            crash(running);
+        }
+    }
+}

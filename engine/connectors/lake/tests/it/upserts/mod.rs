@@ -5,6 +5,7 @@ mod failures;
 mod intercept;
 mod keys;
 mod random;
+mod resync;
 
 use serde_json::json;
 use tiderace_engine::Pipeline;
