@@ -28,6 +28,17 @@ pub(super) fn append(record: &[u8], commands: &mut Commands) -> Result<()> {
     Ok(())
 }
 
+/// The key that a record replaces or deletes: the first argument of its first command.
+pub(super) fn key(record: &[u8]) -> Result<&[u8]> {
+    let find = || {
+        // The lines before it have the count of arguments, the length of the command's name, that name, and the key's length.
+        let mut lines = record.get(TAG.len() + 1..)?.splitn(5, |byte| *byte == b'\n');
+        let length = str::from_utf8(lines.nth(3)?.strip_prefix(b"$")?.trim_ascii_end()).ok()?.parse().ok()?;
+        lines.next()?.get(..length)
+    };
+    find().ok_or_else(|| Diagnostic::internal("a record of the outbox has no key"))
+}
+
 /// Passes the parts of each change's record to `emit`; returns the rows that can't be stored.
 pub(super) fn encode(
     settings: &Settings,

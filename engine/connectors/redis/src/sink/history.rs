@@ -32,7 +32,7 @@ pub(super) fn check(connection: &mut Connection, settings: &Settings, run: &JobR
 }
 
 fn may_have_keys(connection: &mut Connection, prefix: &str) -> Attempt<bool> {
-    let pattern: String = prefix.chars().flat_map(|character| ['\\', character]).chain(['*']).collect();
+    let pattern = super::stale_keys::pattern(prefix);
     let mut cursor = "0".to_owned();
     for _ in 0..SCAN_STEPS_MAX {
         let Some(reply) = connection.call_optional(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT])? else { break };

@@ -8,7 +8,7 @@ use tiderace_connect::connect::{ACCEPT_LOSS, JobRun, WriteStamp};
 
 use super::markers::{Commit, Fence, MarkerKeys, Markers};
 use super::settings::Settings;
-use super::{change, history};
+use super::{change, history, stale_keys};
 use crate::client::{Attempt, Commands, Connection, Fault};
 
 /// A transaction blocks all other clients, so it ends with the row that reaches one of these limits.
@@ -21,6 +21,8 @@ const CLAIM_ATTEMPTS_MAX: usize = 1000;
 pub(super) struct Batch<'a> {
     pub(super) number: u64,
     pub(super) stamp: Option<WriteStamp>,
+    /// Whether the table's other keys are deleted.
+    pub(super) replaces_rows: bool,
     /// Visits the records, in the same order each time.
     pub(super) records: &'a dyn Fn(&mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()>,
 }
@@ -78,6 +80,10 @@ impl Ledger {
                 .is_some_and(|(own, other)| own.series != 0 && own.series == other.series && own.run < other.run)
             {
                 return Err(superseded(&self.keys.fence));
+            }
+            if run.is_resync() {
+                // What Redis has lost is written again. Its record stays behind until then, in case the request is withdrawn.
+                self.confirmed = self.confirmed.min(found.commit.map_or(0, |commit| commit.complete));
             }
             let commit = Some(self.resume_from(found.commit, run)?);
             history::check(connection, &self.settings, run)?;
@@ -147,6 +153,16 @@ impl Ledger {
         });
         added?;
         visited?;
+        if batch.replaces_rows {
+            commit.applied_rows = rows;
+            let mut apply = |connection: &mut Connection, commands| {
+                self.write(connection, found, commands, commit, batch.stamp)?;
+                found = self.watch(connection)?.0;
+                if found.commit == Some(commit) { Ok(()) } else { Err(interrupted()) }
+            };
+            apply(connection, std::mem::take(&mut commands))?;
+            stale_keys::delete(connection, &self.settings.layout.prefix, batch, rows, apply)?;
+        }
         self.write(connection, found, commands, self.completed(batch.number), batch.stamp)
     }
 
@@ -199,8 +215,8 @@ impl Ledger {
             return Ok(self.completed(self.confirmed));
         }
         let hint = format!(
-            "delete the table's keys and run the job again without its state; or, to continue with missing or outdated keys, set \
-             '{ACCEPT_LOSS}' = '{}'",
+            "write the keys again with `tiderace resync`, or delete them and run the job without its state; or, to continue with \
+             missing or outdated keys, set '{ACCEPT_LOSS}' = '{}'",
             self.confirmed
         );
         Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())

@@ -8,6 +8,7 @@ mod link;
 mod markers;
 mod publisher;
 mod settings;
+mod stale_keys;
 mod writer;
 
 use std::sync::atomic::Ordering;
@@ -66,6 +67,8 @@ impl PlannedSink for RedisSink {
         capabilities.rejects_rows = true;
         capabilities.stores_by_key = true;
         capabilities.needs_one_publisher = true;
+        capabilities.replaces_rows =
+            !self.settings.allows_partial_commits && stale_keys::is_namespace(&self.settings.layout.prefix);
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);
     }
@@ -75,6 +78,9 @@ impl PlannedSink for RedisSink {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
+        if run.is_resync() {
+            stale_keys::check_prefix(&self.settings, run)?;
+        }
         self.settings.unsent.store(0, Ordering::Relaxed);
         self.held.release();
         self.publisher.set((run.worker() == 0).then(|| Publisher::start(&self.settings, run)).transpose()?);
@@ -115,7 +121,8 @@ impl TwoPhaseCommit for RedisSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        let outbox = self.publisher.with(|publisher| publisher.outbox.clone()).flatten();
+        // The checkpoint's output is needed if a resynchronization is withdrawn. The next run removes it.
+        let outbox = self.publisher.with(|publisher| publisher.outbox.clone().filter(|_| !publisher.run.is_resync())).flatten();
         outbox.map_or(Ok(()), |outbox| outbox.clear_except(&self.held.pieces()))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tiderace_base::error::Result;
 use tiderace_connect::connect::outbox::Outbox;
-use tiderace_connect::connect::{JobRun, RunCheckpoints};
+use tiderace_connect::connect::{JobRun, RunCheckpoints, SinkCapabilities};
 
 use super::durability::{await_replicas, check_eviction};
 use super::ledger::{Batch, Ledger};
@@ -14,7 +14,7 @@ use super::settings::Settings;
 
 pub(super) struct Publisher {
     settings: Arc<Settings>,
-    run: JobRun,
+    pub(super) run: JobRun,
     link: Link,
     ledger: Ledger,
     pub(super) outbox: Option<Outbox>,
@@ -46,7 +46,12 @@ impl Publisher {
 
     pub(super) fn publish_records(&mut self, records: &[Vec<u8>]) -> Result<()> {
         let number = self.ledger.confirmed + 1;
-        let batch = Batch { number, stamp: None, records: &|visit| records.iter().try_for_each(|record| visit(record)) };
+        let batch = Batch {
+            number,
+            stamp: None,
+            replaces_rows: false,
+            records: &|visit| records.iter().try_for_each(|record| visit(record)),
+        };
         publish(&mut self.link, &mut self.ledger, &self.settings, &batch)?;
         self.settings.note_sent(records.len() as u64);
         Ok(())
@@ -55,7 +60,12 @@ impl Publisher {
     pub(super) fn publish_checkpoint(&mut self, version: u64, pieces: &[String]) -> Result<()> {
         let Some(outbox) = self.outbox.as_ref().filter(|_| !pieces.is_empty()) else { return self.verify() };
         let stamp = self.run.write_history().filter(|_| self.run.has_updates()).map(|history| history.published(version));
-        let batch = Batch { number: version, stamp, records: &|visit| outbox.read(pieces, visit) };
+        let batch = Batch {
+            number: version,
+            stamp,
+            replaces_rows: SinkCapabilities::is_replacement(pieces),
+            records: &|visit| outbox.read(pieces, visit),
+        };
         publish(&mut self.link, &mut self.ledger, &self.settings, &batch)?;
         self.settings.note_sent(Outbox::records(pieces));
         outbox.note_sent(version, pieces)
@@ -73,7 +83,7 @@ impl Publisher {
         let is_stamped = self.run.has_updates() && self.settings.is_fenced && commit.complete < earlier.version;
         let history = self.run.write_history().filter(|_| is_stamped);
         let stamp = history.map(|history| history.left_by(&earlier.job, &self.settings.layout.target())).transpose()?;
-        let batch = Batch { number: earlier.version, stamp, records: &|visit| outbox.read(pieces, visit) };
+        let batch = Batch { number: earlier.version, stamp, replaces_rows: false, records: &|visit| outbox.read(pieces, visit) };
         publish(&mut self.link, &mut self.ledger.of_revision(&earlier.job, commit), &self.settings, &batch)?;
         outbox.note_sent(earlier.version, pieces)
     }

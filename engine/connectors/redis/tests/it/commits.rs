@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
 use tiderace_engine::connect::{
-    ChangelogMode, Changes, Connectors, CoreInit, JobRun, Options, RunCheckpoints, SinkRef, SinkWriter, TableSpec, WriteHistory,
+    ChangelogMode, Changes, Connectors, CoreInit, JobRun, Options, RunCheckpoints, SinkCapabilities, SinkRef, SinkWriter,
+    TableSpec, WriteHistory,
 };
 use tiderace_engine::error::{Code, Result};
 use tiderace_engine::ids::{CoreId, Epoch};
@@ -177,4 +178,29 @@ fn a_row_that_is_too_large_is_rejected() {
     assert_eq!(write(&sink, 0..1, &"x".repeat(32 << 20)).take_rejected()[0].code, Code::RecordTooLong);
     write(&sink, 0..3, &"x".repeat(2 << 20)).finish().unwrap();
     assert_eq!((server.query::<i64>("STRLEN 2"), sink.status().behind), (2 << 20, Some(0)));
+}
+
+#[test]
+fn a_resync_that_is_cut_off_among_its_deletes_is_completed() {
+    let server = Server::start();
+    let (sink, proxy) =
+        (start(server.port, &run_at(&server, "job", 0), &[("key-prefix", "t:")]).unwrap(), Proxy::start(server.port));
+    sink.commit_version(1, &prepare(&sink, 0..3000, "old")).unwrap();
+    let resync = |port, version| {
+        start(port, &run_at(&server, "job", version).with_resync(true), &[("key-prefix", "t:"), ("sink.max-retries", "0")])
+            .unwrap()
+    };
+    let cut_off = resync(proxy.port, 1);
+    let pieces = [vec![SinkCapabilities::REPLACE_ROWS.to_owned()], prepare(&cut_off, 0..2, "new")].concat();
+    std::thread::scope(|scope| {
+        let mut late = None;
+        proxy.hold("t:2999", || late = Some(scope.spawn(|| cut_off.commit_version(2, &pieces))));
+        assert_eq!(server.get("t:2999"), "old");
+        let next = resync(server.port, 2);
+        next.commit_version(2, &pieces).unwrap();
+        next.commit_version(3, &prepare(&next, 2999..3000, "back")).unwrap();
+        proxy.release();
+        assert_eq!(late.unwrap().join().unwrap().unwrap_err().code, Code::SinkFenced);
+    });
+    assert_eq!(server.keys("t:*"), ["t:0", "t:1", "t:2999"]);
 }

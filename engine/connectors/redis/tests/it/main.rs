@@ -9,5 +9,6 @@ mod options;
 mod outages;
 #[path = "../../../../tests/it/worker_connectors/proxy.rs"]
 mod proxy;
+mod resync;
 mod server;
 mod writes;
