@@ -29,12 +29,13 @@ use super::latest::Latest;
 use super::limits::Limits;
 use super::marker::Marker;
 use super::output_record::OutputRecord;
+use super::resync::{Beginning, Resync};
 use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TIMESTAMP_HINT, TOO_LARGE_HINT, transaction_timeout};
 use super::stamps::Stamps;
 use super::witness::{Blocker, Ends, Fate, Isolation, Witness};
 use crate::client::{REQUEST, RETRY, at_start};
-use crate::connect::WriteStamp;
 use crate::connect::outbox::Outbox;
+use crate::connect::{SinkCapabilities, WriteStamp};
 use crate::error::{Code, Diagnostic, Result};
 
 /// How often the marker is written without output, as offsets expire.
@@ -47,6 +48,8 @@ const PEER_GRACE: Duration = Duration::from_secs(4);
 const CHECK_INTERVAL_BYTES: usize = 8 << 20;
 /// This many consecutive keyless records go to one partition, to fill batches.
 const STICKY_RECORDS: u64 = 512;
+/// The most tombstones in one transaction of a resynchronization.
+const TOMBSTONES_MAX: u64 = 50_000;
 
 /// `sink.on-unknown-commit`
 #[derive(Clone, Copy)]
@@ -82,6 +85,9 @@ struct Load<'a> {
     files: &'a [String],
     /// The marker before the first record of these pieces.
     fresh: Marker,
+    version: u64,
+    /// Set if they are this worker's share of a resynchronization.
+    beginning: Option<Beginning>,
 }
 
 /// A transaction that has begun.
@@ -122,6 +128,8 @@ pub struct Committer {
     pub known: Option<Arc<KnownTopic>>,
     /// The stamp of another revision's output.
     pub left_stamp: Option<WriteStamp>,
+    /// Set in a run that resynchronizes the topic.
+    pub resync: Option<Resync>,
 }
 
 impl Committer {
@@ -144,6 +152,7 @@ impl Committer {
             stamps: None,
             known: None,
             left_stamp: None,
+            resync: None,
         })
     }
 
@@ -171,17 +180,30 @@ impl Committer {
         }
         if !std::mem::replace(&mut self.is_open, true) {
             self.session.unsent.fetch_add(Outbox::records(held), Relaxed);
+            if let Some((resync, (sender, _))) = self.resync.as_ref().zip(self.connected.as_ref()) {
+                resync.begin(sender, self.resumed_version() + 1)?;
+            }
         }
-        self.outbox.clear_except(held)
+        // The checkpoint's output is needed if the request is withdrawn. The next run removes it.
+        if self.resync.is_some() { Ok(()) } else { self.outbox.clear_except(held) }
     }
 
     pub fn commit(&mut self, version: u64, pieces: &[String]) -> Result<()> {
         if pieces.iter().filter_map(|piece| Address::of_piece(piece)).any(|address| address != self.address) {
             Outbox::refuse_unsent(pieces)?;
         }
+        self.send_unless_sent(version, pieces)?;
+        if let Some(resync) = self.resync.as_mut().filter(|_| SinkCapabilities::is_replacement(pieces)) {
+            resync.is_done = true;
+        }
+        Ok(())
+    }
+
+    fn send_unless_sent(&mut self, version: u64, pieces: &[String]) -> Result<()> {
         if !self.is_open {
             // The broker may have the checkpoint that follows this one. Its own commit, or `open`, checks the marker then.
-            if Outbox::records(pieces) == 0 || version <= self.outbox.sent()? {
+            let is_empty = Outbox::records(pieces) == 0 && !pieces.iter().any(|piece| Beginning::is_piece(piece));
+            if is_empty || version <= self.outbox.sent()? {
                 return Ok(());
             }
             if self.run.is_some() && version < self.resumed_version() {
@@ -206,9 +228,10 @@ impl Committer {
 
     fn send_pieces(&mut self, version: u64, pieces: &[String]) -> Result<()> {
         let sent = self.outbox.sent()?;
-        let files: Vec<String> =
-            pieces.iter().filter(|piece| version > sent && Address::of_piece(piece).is_none()).cloned().collect();
-        if files.is_empty() && self.marked.is_some_and(|marked| marked.elapsed() < RENEWAL) {
+        let is_file = |piece: &&String| version > sent && Address::of_piece(piece).is_none() && !Beginning::is_piece(piece);
+        let files: Vec<String> = pieces.iter().filter(is_file).cloned().collect();
+        let beginning = Beginning::of_pieces(pieces)?.filter(|_| version > sent && self.resync.is_some());
+        if files.is_empty() && beginning.is_none() && self.marked.is_some_and(|marked| marked.elapsed() < RENEWAL) {
             return Ok(());
         }
         let fresh = match files[..] {
@@ -220,7 +243,7 @@ impl Committer {
                 ..Marker::default()
             },
         };
-        let load = Load { sent, files: &files, fresh };
+        let load = Load { sent, files: &files, fresh, version, beginning };
         self.latest = Latest::read(&self.outbox, &self.folder, &files)?;
         if self.is_open {
             while let Err(error) = self.attempt(&load) {
@@ -262,6 +285,9 @@ impl Committer {
                 (sender, found)
             }
         };
+        if let Some(resync) = self.resync.as_mut().filter(|_| load.beginning.is_none() && !load.files.is_empty()) {
+            resync.wait_for_tombstones()?;
+        }
         let (start, half) = (self.start(found, load)?, transaction_timeout(&self.session.login) / 2);
         let (mut open, mut skipped, mut bytes) = (self.begin(&sender, found, start)?, 0..start.records, 0);
         self.outbox.clone().read(load.files, &mut |output_record| {
@@ -283,26 +309,60 @@ impl Committer {
             Ok(())
         })?;
         let marker = self.end(&sender, &mut open)?;
+        if let Some(beginning) = &load.beginning {
+            if SinkCapabilities::is_replacement(load.files) {
+                self.delete_stale_keys(&sender, marker, beginning)?;
+            }
+            self.resync.as_ref().map_or(Ok(()), |resync| resync.report(&sender, load.version))?;
+        }
         (self.connected, self.marked) = (Some((sender, marker)), Some(Instant::now()));
+        Ok(())
+    }
+
+    /// Ends a [resynchronization](super::resync). Its transactions leave the marker as it is; a repetition finds the keys that remain.
+    fn delete_stale_keys(&mut self, sender: &Sender, marker: Marker, beginning: &Beginning) -> Result<()> {
+        let Some(resync) = &self.resync else { return Ok(()) };
+        if !resync.wait_for_shares(beginning)? {
+            return Ok(());
+        }
+        let (since, ends) = (Instant::now(), self.witness.ends(Isolation::Uncommitted, self.witness.partitions()?.into_iter())?);
+        while let Some(open) = Some(self.witness.open_below(&ends)?).filter(|open| !open.is_empty()) {
+            self.wait_for(&open, since)?;
+        }
+        let mut stale = resync.stale_keys(beginning, &ends, sender.partitions, &self.folder)?;
+        step(&self.address.id, "listed")?;
+        let (mut open, mut count) = (self.begin(sender, Some(marker), marker)?, 0);
+        stale.read(|key, at, _| {
+            let tombstone = OutputRecord { slot: None, time_ms: None, key: Some(key), value: None, headers: &[] };
+            sender.send_to(Some(at), tombstone, &open.receipts)?;
+            count += 1;
+            if count % TOMBSTONES_MAX == 0 {
+                self.end(sender, &mut open)?;
+                open = self.begin(sender, Some(marker), marker)?;
+            }
+            Ok(true)
+        })?;
+        self.end(sender, &mut open)?;
+        tracing::info!(topic = self.address.topic, tombstones = count, "resynchronized the topic");
         Ok(())
     }
 
     /// The marker before the first record that is to be sent, given the broker's.
     fn start(&self, found: Option<Marker>, load: &Load<'_>) -> Result<Marker> {
-        let (owner, Address { topic, id }, &Load { sent, files, fresh }) = (self.owner, &self.address, load);
+        let (owner, Address { topic, id }, &Load { sent, files, fresh, .. }) = (self.owner, &self.address, load);
         let fenced = |what: String| {
             Err(Diagnostic::new(Code::SinkFenced, what)
                 .hint("run only one instance of the job, from the directory with its latest checkpoint"))
         };
         self.check_run(found)?;
+        // A resynchronization drops the checkpoint's output, which the broker may have.
+        let may_adopt = self.may_adopt() || self.resync.is_some() && self.marked.is_none();
         match (found, self.on_unknown) {
             (Some(found), _) if self.marked.is_some() && found.owner != owner => {
                 fenced(format!("another process has taken over transactional id '{id}' and is writing to topic '{topic}'"))
             }
             (Some(found), _) if found.is_of_same_pieces(&fresh) => Ok(Marker { owner, ..found }),
-            (Some(found), _)
-                if self.may_adopt() && files.is_empty() && (sent..=self.resumed_version()).contains(&found.version) =>
-            {
+            (Some(found), _) if may_adopt && files.is_empty() && (sent..=self.resumed_version()).contains(&found.version) => {
                 Ok(Marker { owner, ..found })
             }
             (Some(found), _) if found.version > sent => fenced(format!(

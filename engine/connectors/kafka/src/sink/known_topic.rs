@@ -35,8 +35,18 @@ impl KnownTopic {
             return Ok(None);
         }
         let client = Client::without_group(&session.login, run)?;
-        let found = at_start(run, || identify(&client, session, &topic))?;
-        let Some(record) = KnownTarget::load(run, &format!("topic '{topic}'"), &found, accepted)? else { return Ok(None) };
+        let (name, mut found) = (format!("topic '{topic}'"), at_start(run, || identify(&client, session, &topic))?);
+        // A resynchronization forgets the topic's losses, but its keys must stay in their partitions.
+        if run.is_resync()
+            && let Some(earlier) = KnownTarget::load(&run.clone().with_resync(false), &name, &found, None)?
+        {
+            match at_start(run, || earlier.check(&found, || Witness::new(session, &address).has_records())) {
+                Ok(()) => found.partitions = earlier.partitions(),
+                Err(error) if error.code == Code::CommitMismatch => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let Some(record) = KnownTarget::load(run, &name, &found, accepted)? else { return Ok(None) };
         let this = Self { record, session: session.clone(), address, client, asking: Mutex::default() };
         at_start(run, || this.compare(&found))?;
         at_start(run, || this.check_logs())?;
@@ -150,7 +160,7 @@ impl KnownTopic {
     }
 }
 
-fn identify(client: &Arc<Client>, session: &Session, topic: &str) -> Result<TargetIdentity> {
+pub fn identify(client: &Arc<Client>, session: &Session, topic: &str) -> Result<TargetIdentity> {
     let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
     let found = ffi::describe(client, &[topic.to_owned()], client.lookup_timeout()).map_err(failed)?.pop();
     let ffi::Topic { id, partitions, .. } = found.ok_or_else(|| unknown_topic(topic, &session.login))?;

@@ -13,7 +13,9 @@ mod marker;
 mod output_record;
 mod polled_producer;
 mod queue;
+mod resync;
 mod sender;
+mod stale_keys;
 mod stamps;
 mod transactions;
 mod witness;
@@ -36,7 +38,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::layout::Layout;
 use crate::login::{Login, Properties};
 use crate::options::{self, FENCING, GUARANTEES, Kind, ON_UNKNOWN_COMMIT, REJECT_OR_SKIP};
-use crate::{internal, lock};
+use crate::{internal, lock, table_files};
 use committer::{Address, Committer, OnUnknown};
 use deliveries::Deliveries;
 use fence::Fence;
@@ -44,6 +46,7 @@ use key_schema::KeySchema;
 use known_topic::KnownTopic;
 use latest::Latest;
 use limits::Limits;
+use resync::{Announcement, Resync};
 use sender::{Purpose, Sender};
 use stamps::Stamps;
 use transactions::Transactions;
@@ -75,6 +78,10 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     };
     // Appended records replace nothing, so late ones are only duplicates, and none is corrected later.
     let has_updates = takes != ChangelogMode::Append;
+    let is_fenced = options.bool(FENCING)?.unwrap_or(true) && has_updates;
+    let has_whole_commits = !options.bool(PARTIAL_COMMITS)?.unwrap_or(false) && has_updates;
+    // A resynchronization needs transactions, which the brokers of an unfenced sink may lack.
+    let replaces_rows = has_whole_commits && kind == Kind::Upsert && (is_exactly_once || is_fenced);
     let delivery = match guarantee {
         Some("exactly-once") => "exactly once, after each checkpoint",
         Some("none") => "at least once, which 'none' gives, too",
@@ -91,8 +98,9 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
         places_by_core: has_updates && options.text("sink.partitioner").is_some_and(|name| name.eq_ignore_ascii_case("fixed")),
         is_exactly_once,
         prefix: options.text("sink.transactional-id-prefix").unwrap_or("tiderace").to_owned(),
-        is_fenced: options.bool(FENCING)?.unwrap_or(true) && has_updates,
-        may_hold_back: !options.bool(PARTIAL_COMMITS)?.unwrap_or(false) && has_updates && is_exactly_once,
+        is_fenced,
+        may_hold_back: has_whole_commits && is_exactly_once || replaces_rows,
+        replaces_rows,
         on_unknown: match options.choice("sink.on-unknown-commit", ON_UNKNOWN_COMMIT)? {
             Some("send-again") => OnUnknown::SendAgain,
             Some("was-sent") => OnUnknown::WasSent,
@@ -102,6 +110,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
         topic,
         properties,
         known: Mutex::default(),
+        leftovers: Mutex::default(),
         session: Mutex::default(),
         delivery: Mutex::default(),
     }))
@@ -152,6 +161,7 @@ pub struct Session {
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
     held: HeldPieces,
+    announcement: Announcement,
     closing: Closing,
 }
 
@@ -195,6 +205,7 @@ struct KafkaSink {
     /// Whether it fences earlier runs even at least once.
     is_fenced: bool,
     may_hold_back: bool,
+    replaces_rows: bool,
     /// See [`has_primary_key_as_key`].
     key_is_primary: Option<bool>,
     on_unknown: OnUnknown,
@@ -207,6 +218,8 @@ struct KafkaSink {
     /// Set while a job runs.
     delivery: Mutex<Option<Delivery>>,
     known: Mutex<Option<Arc<KnownTopic>>>,
+    /// At the start of an at-least-once run, sends what a resynchronization has left in the outbox.
+    leftovers: Mutex<Option<Committer>>,
 }
 
 impl fmt::Debug for KafkaSink {
@@ -235,8 +248,14 @@ impl KafkaSink {
             unsent: 0.into(),
             waits_for: Mutex::default(),
             held: HeldPieces::default(),
+            announcement: Announcement::default(),
             closing: Closing::default(),
         }))
+    }
+
+    /// Whether this run publishes with checkpoints.
+    fn commits(&self, run: &JobRun) -> bool {
+        self.is_exactly_once || run.is_resync()
     }
 
     /// Where a worker sends its outbox.
@@ -272,7 +291,7 @@ impl KafkaSink {
                 let hint = format!("grant Read on groups that begin with '{}'; or set '{FENCING}' = 'false'", self.prefix);
                 let what = format!("a start from a backup or savepoint may leave wrong rows in topic '{}'", self.topic);
                 let refusal = Diagnostic::new(Code::SinkNotFenced, format!("{what}: {}", error.message)).hint(hint);
-                session.run.report_unfenced(refusal, self.is_exactly_once).map(|()| None)
+                session.run.report_unfenced(refusal, self.commits(&session.run)).map(|()| None)
             }
             checked => checked.map(|()| Some(stamps)),
         }
@@ -321,7 +340,7 @@ impl KafkaSink {
 
     fn with_committer(&self, work: impl FnOnce(&mut Committer) -> Result<()>) -> Result<()> {
         match self.running()?.1 {
-            Delivery::AtLeastOnce(_) | Delivery::Fenced(_) => Ok(()),
+            Delivery::AtLeastOnce(_) | Delivery::Fenced(_) => lock(&self.leftovers).as_mut().map_or(Ok(()), work),
             Delivery::ExactlyOnce { committer, .. } => work(&mut lock(&committer)),
         }
     }
@@ -337,6 +356,7 @@ impl PlannedSink for KafkaSink {
         capabilities.rejects_rows = true;
         capabilities.stores_by_key = true;
         capabilities.may_hold_back = self.may_hold_back;
+        capabilities.replaces_rows = self.replaces_rows;
         capabilities.is_at_least_once = !self.is_exactly_once;
         capabilities.places_by_core = self.places_by_core.then_some("'sink.partitioner' = 'fixed'");
         capabilities.shared_files = &[key_schema::FILE, KnownTarget::FILE];
@@ -363,11 +383,11 @@ impl PlannedSink for KafkaSink {
             Some(own) => KnownTopic::open(&session, self.address(&own.job, run.worker()), self.accepted_loss.as_deref())?,
             None => None,
         };
-        let committed = run.checkpoints.as_ref().filter(|_| self.is_exactly_once);
+        let committed = run.checkpoints.as_ref().filter(|_| self.commits(run));
         let stamps = committed.map_or(Ok(None), |checkpoints| self.committed_stamps(&session, checkpoints))?;
         // This check spares a job that is still running. The one after the fence decides.
         if self.is_fenced
-            && !self.is_exactly_once
+            && !self.commits(run)
             && run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0)
             && let Some(Err(error)) = Stamps::new(&session, &self.prefix, &self.topic).map(|mut stamps| stamps.check())
             && error.code == Code::SinkFenced
@@ -376,7 +396,7 @@ impl PlannedSink for KafkaSink {
         }
         if let Some(generation) = run.generation() {
             let own = Fence::new(&session, generation, &self.prefix, &self.table, &self.topic);
-            own.fence_retired(self.is_fenced && !self.is_exactly_once)?;
+            own.fence_retired(self.is_fenced && !self.commits(run))?;
             // Only a UID links a job to runs of which its volume knows nothing.
             if self.is_fenced && run.checkpoints.as_ref().is_none_or(|own| own.version == 0 && own.job != generation.job) {
                 own.fence_other_prefixes(&generation.job)?;
@@ -392,9 +412,18 @@ impl PlannedSink for KafkaSink {
                 }
                 let mut committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
                 (committer.stamps, committer.known) = (stamps, known.clone());
+                let first_id = self.address(&checkpoints.job, 0).id;
+                committer.resync = run.is_resync().then(|| Resync::new(&session, address.clone(), first_id));
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
             }
             None => self.at_least_once(&session)?,
+        };
+        *lock(&self.leftovers) = match &run.checkpoints {
+            Some(own) if committed.is_none() && table_files::read(&own.folder, resync::FILE)?.is_some() => {
+                let address = self.address(&own.job, run.worker());
+                Some(Committer::new(&session, address, &own.folder, session.limits, self.on_unknown)?)
+            }
+            _ => None,
         };
         *lock(&self.session) = Some(session);
         *lock(&self.delivery) = Some(delivery);
@@ -405,6 +434,7 @@ impl PlannedSink for KafkaSink {
     fn end(&self) {
         *lock(&self.delivery) = None;
         *lock(&self.known) = None;
+        *lock(&self.leftovers) = None;
     }
 
     fn status(&self) -> ConnectorStatus {
@@ -434,14 +464,18 @@ impl PlannedSink for KafkaSink {
 impl TwoPhaseCommit for KafkaSink {
     fn begin_checkpoints(&self, _job: &str, run: u64) -> Result<bool> {
         self.with_committer(|committer| committer.begin_run(run))?;
-        Ok(self.is_exactly_once)
+        Ok(self.commits(&self.running()?.0.run))
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
-        if !self.is_exactly_once {
-            return Outbox::refuse_unsent(pieces);
+        let session = self.running()?.0;
+        if !self.commits(&session.run) && lock(&self.leftovers).is_none() {
+            return match session.run.checkpoints.as_ref().filter(|_| !pieces.is_empty()) {
+                Some(own) if Outbox::open(&own.folder)?.sent()? >= version => Ok(()),
+                _ => Outbox::refuse_unsent(pieces),
+            };
         }
-        self.running()?.0.held.release();
+        session.held.release();
         self.with_committer(|committer| committer.commit(version, pieces))
     }
 
@@ -451,7 +485,10 @@ impl TwoPhaseCommit for KafkaSink {
 
     fn holds_back(&self, pieces: &[String]) -> Result<bool> {
         let session = self.running()?.0;
-        let Some(checkpoints) = session.run.checkpoints.as_ref().filter(|_| self.may_hold_back) else { return Ok(false) };
+        let Some(checkpoints) = session.run.checkpoints.as_ref().filter(|_| self.may_hold_back && self.commits(&session.run))
+        else {
+            return Ok(false);
+        };
         if self.takes == ChangelogMode::Upsert {
             Latest::note_held(&checkpoints.folder, pieces)?;
         }
@@ -459,19 +496,32 @@ impl TwoPhaseCommit for KafkaSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        let held = self.running()?.0.held.pieces();
-        self.with_committer(|committer| committer.open(&held))
+        let session = self.running()?.0;
+        self.with_committer(|committer| committer.open(&session.held.pieces()))?;
+        let Some(own) = session.run.checkpoints.as_ref().filter(|_| !self.is_exactly_once) else { return Ok(()) };
+        if session.run.is_resync() {
+            table_files::write(&own.folder, resync::FILE, "")?;
+        } else if lock(&self.leftovers).take().is_some() {
+            table_files::remove(&own.folder, resync::FILE)?;
+        }
+        Ok(())
     }
 }
 
 impl CommitRecovery for KafkaSink {
     fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
-        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| self.is_exactly_once) else { return Ok(None) };
+        // An at-least-once sink has markers if it was resynchronized.
+        let has_markers = self.is_exactly_once || self.replaces_rows;
+        let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| has_markers) else { return Ok(None) };
         let (session, mut newest) = (self.connect(run)?, 0);
         // Every worker writes a marker at its start, so the first one without is beyond the most that the job has had.
         for worker in 0..fence::WORKERS_MAX as usize {
             let witness = Witness::new(&session, &self.address(&checkpoints.job, worker));
-            match at_start(run, || witness.marker(Isolation::Uncommitted))? {
+            let marker = match at_start(run, || witness.marker(Isolation::Uncommitted)) {
+                Err(error) if error.code == Code::BrokerRefuses && !self.is_exactly_once => return Ok(None),
+                marker => marker?,
+            };
+            match marker {
                 Some(marker) => newest = newest.max(marker.version),
                 None if worker < run.workers() && newest <= checkpoints.version => return Ok(None),
                 None => break,
@@ -486,11 +536,20 @@ impl CommitRecovery for KafkaSink {
         let session = self.running()?.0;
         let limits = at_start(&session.run, || Limits::fetch(&session.login, &session.run, &address.topic))?;
         let is_updated = self.is_fenced && session.run.has_updates() && address.topic == self.topic;
+        let is_replaced = session.run.is_resync()
+            && address.topic == self.topic
+            && session.run.checkpoints.as_ref().is_some_and(|own| own.job != earlier.job);
         let mut committer = Committer::new(&session, address, &earlier.folder, limits, self.on_unknown)?;
         if let Some(history) = session.run.write_history().filter(|_| is_updated) {
             committer.left_stamp = Some(history.left_by(&earlier.job, &format!("topic '{}'", self.topic))?);
             committer.stamps = self.checked_stamps(&session)?;
         }
-        committer.commit(earlier.version, pieces)
+        match committer.commit(earlier.version, pieces) {
+            // The marker has gone with a deleted topic, which now gets all rows anyway.
+            Err(error) if error.code == Code::UnknownCommit && is_replaced => {
+                Outbox::open(&earlier.folder)?.note_sent(earlier.version, pieces)
+            }
+            committed => committed,
+        }
     }
 }

@@ -201,12 +201,16 @@ impl Sender {
 
     /// Queues a record; blocks while the queue is full.
     pub fn send(&self, output_record: OutputRecord<'_>, receipts: &Arc<Receipts>) -> Result<()> {
+        let of_key = || self.key_partitions().and(output_record.key).map(|key| ffi::partition_of_key(key, self.partitions));
+        self.send_to(output_record.slot.map(|slot| slot % self.partitions).or_else(of_key), output_record, receipts)
+    }
+
+    /// Like [`Self::send`], but to any partition of the topic.
+    pub fn send_to(&self, partition: Option<i32>, output_record: OutputRecord<'_>, receipts: &Arc<Receipts>) -> Result<()> {
         let headers = || {
             frame::headers(output_record.headers)
                 .fold(OwnedHeaders::new(), |all, (name, value)| all.insert(Header { key: &name, value }))
         };
-        let of_key = || self.key_partitions().and(output_record.key).map(|key| ffi::partition_of_key(key, self.partitions));
-        let partition = output_record.slot.map(|slot| slot % self.partitions).or_else(of_key);
         self.until(receipts, || {
             let record = BaseRecord {
                 topic: &self.topic,

@@ -137,7 +137,7 @@ impl Witness {
         Ok(!self.offsets(Isolation::Uncommitted, Offset::Offset(time_ms), self.partitions()?.into_iter())?.is_empty())
     }
 
-    fn partitions(&self) -> Result<Vec<i32>> {
+    pub fn partitions(&self) -> Result<Vec<i32>> {
         let client = self.client(Isolation::Uncommitted)?;
         let metadata = client
             .consumer

@@ -470,6 +470,7 @@ impl SinkWriter for Writer {
                     pieces.push(address.piece());
                     step(&address.id, "prepared")?;
                 }
+                pieces.extend(self.session.announcement.take());
             }
         }
         // The committer checks for an outbox. Brokers that don't answer are asked again at the next checkpoint.

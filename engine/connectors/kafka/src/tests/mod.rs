@@ -19,6 +19,7 @@ mod proxy;
 mod readers;
 mod reading;
 mod rescale;
+mod resync;
 mod statements;
 pub mod steps;
 mod topics;

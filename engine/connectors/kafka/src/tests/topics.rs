@@ -14,7 +14,7 @@ use super::reading::TOTALS;
 use super::*;
 use crate::error::{Code, Diagnostic};
 
-fn delete(broker: &Broker, topic: &str) {
+pub fn delete(broker: &Broker, topic: &str) {
     done(broker.admin.delete_topics(&[topic], &AdminOptions::new())).unwrap();
 }
 
