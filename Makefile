@@ -17,7 +17,7 @@ EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate slt check-format lint lint-scripts rustdoc build-tests build-all test-tools test-rust test-doc test-postgres-versions test-mysql-versions check-arm64 test-package e2e e2e-core
 .PHONY: bench-tpch test-tpc deploy release lint-workflows test-release test-deploy
-.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-databases bench-kafka bench-lakes bench-serving bench-end-to-end bench-latency bench-expressions bench-flink bench-query bench-state bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -199,6 +199,10 @@ bench-lakes: setup ## Measure the Delta and Iceberg sinks, and Redis (LAKES="app
 	cargo build --release --locked --bin tiderace
 	e2e/services/lake-tools.sh python engine/connectors/lake/bench.py "$(TIDERACE)" $(LAKES)
 	$(if $(LAKES),,engine/connectors/redis/bench "$(TIDERACE)")
+
+bench-databases: setup ## Measure snapshots, logs, many tables and verify, with MySQL and PostgreSQL (BENCH="log verify" selects)
+	cargo build --release --locked --bin tiderace
+	worker/benches/databases "$(TIDERACE)" $(BENCH)
 
 bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP ingest, and the cost of user functions
 	cargo build --release --locked --bin tiderace

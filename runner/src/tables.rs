@@ -8,9 +8,9 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_planner::plan::JobPlan;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// A check is followed by a pause of so many times its length, which bounds the load on the server.
-const PAUSE_FACTOR: u32 = 20;
+const PAUSE_FACTOR: u32 = 10;
 
 /// Asks the sources on a thread of its own, until it finds a change or is dropped.
 #[derive(Debug)]

@@ -39,11 +39,22 @@ pub(crate) struct ResyncArgs {
 }
 
 pub(crate) fn run(console: &Console, arguments: &ResyncArgs) -> Exit {
-    let asked = checkpoints_of(&arguments.job).and_then(|checkpoints| match arguments.dry_run {
+    let asked = only_meaning(&arguments.job).and_then(|checkpoints| match arguments.dry_run {
         true => check(console, &checkpoints, &arguments.tables).map(drop),
         false => request(console, &checkpoints, &arguments.tables),
     });
     asked.map_or_else(|error| console.refuse_alone(error), |()| Exit::Success)
+}
+
+/// The checkpoint directory that `job` names. A request deletes rows, so it must not reach a namesake.
+fn only_meaning(job: &Path) -> Result<PathBuf, Diagnostic> {
+    let checkpoints = checkpoints_of(job)?;
+    if job.is_dir() && job.canonicalize().ok() != checkpoints.canonicalize().ok() {
+        let (name, other) = (job.display(), checkpoints.display());
+        return Err(Diagnostic::new(Code::InvalidConfig, format!("'{name}' is both a folder and a running job"))
+            .hint(format!("write ./{name} for the folder, or {other} for the job")));
+    }
+    Ok(checkpoints)
 }
 
 /// A running job follows the request at once, and a stopped one at its next start.

@@ -235,6 +235,17 @@ async fn restart_writes_the_annotation_and_refuses_a_suspended_job() {
 }
 
 #[tokio::test]
+async fn resync_sets_a_new_value_for_each_table() {
+    let (session, calls) = mock::session(|_: &Call, _| object(&job()));
+    for tables in [&[][..], &["a", "lake.shop.b"]] {
+        command(&session, &[&["resync", "orders", "--no-wait"], tables].concat()).await.0.unwrap();
+    }
+    let now = "2026-11-21T19:00:00Z";
+    let configs = [json!({"resync": now}), json!({"resync.a": now, "resync.lake.shop.b": now})];
+    assert_eq!(patches(&calls), configs.map(|config| json!({"spec": {"config": config}})));
+}
+
+#[tokio::test]
 async fn logs_are_text_unless_raw_is_asked_for() {
     let (session, calls) = mock::session(cluster);
     let (_, text) = command(&session, &["logs", "orders"]).await;

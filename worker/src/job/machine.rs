@@ -3,6 +3,18 @@
 use std::fs;
 use std::path::Path;
 
+use tiderace_engine::runtime::graph::Graph;
+
+/// Each source and sink may have threads, and each of those would hold huge pages that it hardly uses.
+const TABLES_WITH_HUGE_PAGES_MAX: usize = 64;
+
+/// Turns this process's transparent huge pages off if the job has many tables.
+pub(crate) fn fit_pages_to(graph: &Graph) {
+    if graph.sources().count() + graph.sinks().len() > TABLES_WITH_HUGE_PAGES_MAX {
+        let _best_effort = rustix::thread::disable_transparent_huge_pages(true);
+    }
+}
+
 /// How many cores the affinity mask and the CPU quotas of cgroup v1 or v2 leave to this process; 1 at least.
 #[must_use]
 pub fn cores_available() -> usize {

@@ -5,6 +5,7 @@ pub(crate) mod restart;
 mod startup;
 mod watch;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,7 +16,7 @@ use tiderace_engine::plan::{JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint, discard};
-use tiderace_engine::runtime::{CheckpointStats, JobOptions, JobProgress};
+use tiderace_engine::runtime::{CheckpointStats, JobOptions, JobProgress, NodeKind};
 use tiderace_runner::{Restore, RunEnd, Runner, StopSignal, checkpoint_location, checkpoint_options};
 
 use self::listening::Listening;
@@ -104,6 +105,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Ok(queries) => queries,
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
+    machine::fit_pages_to(&plan.graph);
     let options = job_options(file, arguments, &plan, 1, demand.cores);
     for text in &plan.texts {
         let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
@@ -327,7 +329,10 @@ impl Totals {
     }
 
     pub fn observe(&self, now: &JobProgress, connectors: &[ConnectorReport]) -> Observation {
-        let total = |name: &str| self.0.iter().find(|total| total.name == name);
+        let totals = HashMap::<_, _>::from_iter(self.0.iter().map(|total| (total.name.as_str(), total)));
+        let total = |name: &str| totals.get(name).copied();
+        let of_sources = connectors.iter().filter(|(kind, ..)| *kind == NodeKind::Source);
+        let behind = HashMap::<_, _>::from_iter(of_sources.filter_map(|(_, name, status)| Some((name, status.behind?))));
         let sources = now.sources().map(|node| SourceObservation {
             name: node.name.clone(),
             rows: node.rows_in,
@@ -335,10 +340,7 @@ impl Totals {
             bytes: node.bytes_read,
             bytes_total: total(&node.name).and_then(|total| total.bytes),
             watermark_us: Some(node.watermark.0).filter(|us| *us != i64::MIN && *us != i64::MAX),
-            lag_rows: connectors
-                .iter()
-                .find(|(kind, name, _)| *kind == node.kind && *name == node.name)
-                .and_then(|(.., status)| status.behind),
+            lag_rows: behind.get(&node.name).copied(),
         });
         Observation {
             elapsed: now.elapsed,

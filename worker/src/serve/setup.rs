@@ -331,6 +331,7 @@ pub(super) fn be_spare(host: &Host, file: &JobFile, arguments: &ServeArgs, order
 
 /// The options of a job without checkpoints.
 fn pod_options(plan: &JobPlan, file: &JobFile, arguments: &ServeArgs, cores: usize, memory_bytes: usize) -> JobOptions {
+    crate::job::machine::fit_pages_to(&plan.graph);
     let options = job_options(plan, &file.name, cores, file.max_parallelism);
     let state_directory = options.state_directory.as_ref().map(|directory| arguments.work_directory.join(directory));
     JobOptions { memory_bytes, state_directory, ..options }

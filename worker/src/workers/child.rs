@@ -160,6 +160,7 @@ impl Child {
         // With copies, the folder may be outdated or empty until this worker has its lease.
         let found = (job.copies == 1).then(|| find_checkpoint(&checkpoints, all_cores, job.max_parallelism)).transpose()?;
         let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
+        crate::job::machine::fit_pages_to(&plan.graph);
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
         (options.memory_bytes, options.pin) = (job.memory_bytes, job.pin);
         (options.state_directory, options.checkpoints) = (job.state_directory.clone(), Some(checkpoints));

@@ -61,10 +61,14 @@ impl KnownTarget {
         let own = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?;
         let is_here =
             |old: &Record| old.identity.id == found.id || !found.server.is_empty() && old.identity.server == found.server;
-        let others = table_files::read_in_other_tables(&checkpoints.folder, Self::FILE)?;
-        let mut records = own.into_iter().chain(others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here));
+        let mut earlier = own.into_iter().find(|old| old.name == name);
+        if earlier.is_none() {
+            let others = table_files::read_in_other_tables(&checkpoints.folder, Self::FILE)?;
+            earlier =
+                others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here).find(|old| old.name == name);
+        }
         // A job without state writes all its rows again.
-        let earlier = records.find(|old| old.name == name).filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
+        let earlier = earlier.filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
         let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
         let mut record = earlier.filter(|_| !run.is_resync()).unwrap_or_else(new);
         if checkpoints.version == 0 {

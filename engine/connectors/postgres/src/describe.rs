@@ -23,7 +23,7 @@ const ALL_TABLES: &str = "relkind IN ('r', 'p') AND NOT relispartition AND nspna
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')";
 
 /// Its fields are the columns of [`query`].
-type Row = [String; 11];
+type Row = [String; 14];
 
 pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     if let Some(list) = jdbc::for_mysql(options)?.and_then(|mysql| mysql.lister()) {
@@ -77,7 +77,8 @@ fn with_connection<T>(server: &Server, work: impl FnOnce(&mut Connection) -> PgR
 fn query(condition: &str) -> String {
     format!(
         "WITH RECURSIVE chosen AS MATERIALIZED ( \
-           SELECT c.oid, nspname, relname, pg_table_is_visible(c.oid) AS is_visible, relreplident = 'f' AND (relkind <> 'p' OR \
+           SELECT c.oid, relnatts, relpersistence, nspname, relname, pg_table_is_visible(c.oid) AS is_visible, \
+             relreplident = 'f' AND (relkind <> 'p' OR \
              NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) JOIN pg_class p ON p.oid = relid WHERE isleaf AND p.relreplident <> 'f') \
            ) AS logs_old_rows FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {condition}), \
          types(rel, number, kind, modifier, dimensions) AS ( \
@@ -86,7 +87,7 @@ fn query(condition: &str) -> String {
            UNION ALL SELECT rel, number, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
              greatest(modifier, typtypmod), dimensions + (typtype <> 'd')::int \
              FROM types JOIN pg_type t ON t.oid = kind WHERE {is_wrapper}) \
-         SELECT nspname, relname, is_visible, logs_old_rows, attname, \
+         SELECT nspname, relname, is_visible, logs_old_rows, rel, relnatts, relpersistence, attname, \
            CASE WHEN typnamespace = 'pg_catalog'::regnamespace THEN typname END, modifier, \
            CASE WHEN dimensions > 0 THEN greatest(dimensions, attndims) ELSE 0 END, attnotnull, attgenerated, \
            (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = rel AND contype = 'p' AND NOT condeferrable) \
@@ -117,8 +118,10 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         }
     }
     key.sort();
-    let [schema, name, is_visible, logs_old_rows, ..] = &columns[0];
-    let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(Schema::new(fields))));
+    let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, ..] = &columns[0];
+    let identity = [("tiderace.table-id", oid), ("tiderace.columns-ever", columns_ever)];
+    let columns = Schema::new(fields).with_metadata(identity.map(|(key, value)| (key.to_owned(), value.clone())).into());
+    let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(columns)));
     table.namespace = (is_visible != "t").then(|| schema.clone());
     let description = &mut table.description;
     description.primary_key = key.into_iter().map(|(_, name)| name).collect();
@@ -127,6 +130,8 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         table.options = vec![("schema-name".to_owned(), schema.clone()), ("table-name".to_owned(), name.clone())];
         if description.primary_key.is_empty() {
             description.notes.push("a snapshot needs a primary key that is not deferrable; add one".to_owned());
+        } else if persistence != "p" {
+            description.notes.push("only logged tables can be captured".to_owned());
         } else if logs_old_rows != "t" {
             table.options.push(("changelog-mode".to_owned(), "upsert".to_owned()));
         }

@@ -6,6 +6,7 @@ use regex::Regex;
 use sqlparser::ast::Ident;
 
 use super::tables::{CopiedDatabase, CopiedDatabases, CopiedTable, Stage};
+use crate::connect::jdbc::SCHEMA_EVOLUTION;
 use crate::connect::{Connectors, Options, Secrets};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
@@ -16,7 +17,10 @@ use crate::parse::tokens::span_of;
 use crate::settings::roles::state_options;
 
 pub(crate) const BEHAVIOR: &str = "schema.change.behavior";
-const EVOLUTION: &str = "sink.schema-evolution";
+pub(crate) const MYSQL_CDC: &str = "mysql-cdc";
+pub(crate) const POSTGRES_CDC: &str = "postgres-cdc";
+const TYPE_WIDENING: &str = "delta.enableTypeWidening";
+const COLUMN_MAPPING: &str = "delta.columnMapping.mode";
 const TABLE_PATH: &str = "table-path";
 /// The options that name one table.
 const OF_TABLE: [&str; 4] = ["connector", "table-name", "database-name", "catalog-table"];
@@ -104,7 +108,7 @@ impl DatabaseCopy {
         };
         Ok(Self {
             source_options: of_catalog.overridden_by(&hint),
-            sink_options: Options::default().with(EVOLUTION, "true").overridden_by(options).without(&[BEHAVIOR]),
+            sink_options: Options::default().with(SCHEMA_EVOLUTION, "true").overridden_by(options).without(&[BEHAVIOR]),
             included: clause.included.map(pattern).transpose()?,
             excluded: clause.excluded.map(pattern).transpose()?,
             source,
@@ -166,15 +170,26 @@ impl DatabaseCopy {
         if is_text { "STRING".to_owned() } else { of_source }
     }
 
+    /// Few readers open a Delta table whose columns may be widened, so its numbers get the widest types at once.
+    fn stored_type(&self, declared: &str) -> String {
+        let is_fixed = self.kind == TargetKind::Delta && !matches!(self.sink_options.bool(TYPE_WIDENING), Ok(Some(true)));
+        match declared.strip_prefix("DECIMAL(").and_then(|rest| rest.split_once(',')) {
+            Some((_, scale)) if is_fixed => format!("DECIMAL(38,{scale}"),
+            None if is_fixed && ["TINYINT", "SMALLINT", "INT"].contains(&declared) => "BIGINT".to_owned(),
+            _ => declared.to_owned(),
+        }
+    }
+
     /// The statements for these tables. Without any, they are for a table that stands for all, so that options are checked.
     pub(crate) fn expand(&self, database: Option<&CopiedDatabase>) -> Result<Vec<Statement>> {
-        let placeholder = CopiedDatabase::placeholder();
+        let has_schemas = self.source_options.text("connector") == Some(POSTGRES_CDC);
+        let placeholder = CopiedDatabase::placeholder(if has_schemas { &["schema-name", "table-name"] } else { &["table-name"] });
         let mut statements = Vec::new();
         for (name, table) in database.unwrap_or(&placeholder).tables.iter().filter(|(_, table)| table.stage != Stage::Gone) {
             let source_options = table.options.iter().fold(self.source_options.clone(), |all, (key, value)| {
                 if key == "changelog-mode" && all.contains(key) { all } else { all.with(key, value) }
             });
-            let mut options = [self.options_of_sink(name), source_options].into_iter();
+            let mut options = [self.options_of_sink(name, table), source_options].into_iter();
             for mut statement in normalize::parse_generated(self.sql(name, table), self.span)? {
                 if let StatementKind::CreateTable(create) = &mut statement.kind {
                     create.options = options.next().unwrap_or_default();
@@ -185,12 +200,20 @@ impl DatabaseCopy {
         Ok(statements)
     }
 
-    fn options_of_sink(&self, table: &str) -> Options {
-        let options = self.sink_options.clone();
+    fn options_of_sink(&self, name: &str, table: &CopiedTable) -> Options {
+        let mut options = self.sink_options.clone();
+        // A catalog would take a dot for the end of a schema's name.
+        if self.kind == TargetKind::Postgres && name.contains('.') {
+            return options.with("table-name", &exact(name));
+        }
         let Some(folder) = self.sink_options.text(TABLE_PATH).filter(|_| self.kind == TargetKind::Delta) else { return options };
+        let needs_mapping = table.columns.iter().any(|(name, _)| name.contains(|letter| " ,;{}()\n\t=".contains(letter)));
+        if needs_mapping && !options.contains(COLUMN_MAPPING) {
+            options = options.with(COLUMN_MAPPING, "name");
+        }
         let mut path = format!("{}/", folder.trim_end_matches('/'));
         // A table's name must not lead out of the folder, or be a pattern.
-        for letter in table.chars() {
+        for letter in name.chars() {
             let is_plain = letter.is_alphanumeric() || matches!(letter, '_' | '-');
             let _infallible = if is_plain { write!(path, "{letter}") } else { write!(path, "+{:X}+", u32::from(letter)) };
         }
@@ -199,27 +222,31 @@ impl DatabaseCopy {
 
     /// The sink, the source unless it was dropped, and the INSERT.
     fn sql(&self, name: &str, table: &CopiedTable) -> String {
-        // Even plain names, so that those which differ only in letter case stay apart.
-        let exact = |name: &String| format!("\"{}\"", name.replace('"', "\"\""));
-        let create = |database: &DatabaseName, columns: &mut dyn Iterator<Item = &(String, String)>| {
-            let columns = Vec::from_iter(columns.map(|(name, kind)| format!("{} {kind}", exact(name)))).join(", ");
-            let key = Vec::from_iter(table.key.iter().map(exact)).join(", ");
+        let create = |database: &DatabaseName, columns: &[(String, String)]| {
+            let columns = Vec::from_iter(columns.iter().map(|(name, kind)| format!("{} {kind}", exact(name)))).join(", ");
+            let key = Vec::from_iter(table.key.iter().map(|name| exact(name))).join(", ");
             format!("CREATE TABLE {} ({columns}, PRIMARY KEY ({key}) NOT ENFORCED);", database.sql(name))
         };
-        let sink = create(&self.target, &mut table.columns.iter().chain(&table.cleared));
+        let stored = table.columns.iter().chain(&table.cleared).map(|(name, kind)| (name.clone(), self.stored_type(kind)));
+        let sink = create(&self.target, &Vec::from_iter(stored));
         let nulls = |columns: &[(String, String)]| {
             Vec::from_iter(columns.iter().map(|(name, kind)| format!("CAST(NULL AS {kind}) AS {}", exact(name))))
         };
         let (source, values, rest) = match table.stage {
             Stage::Copied => {
                 let values = Vec::from_iter(table.columns.iter().map(|(name, _)| exact(name)));
-                (create(&self.source, &mut table.columns.iter()), values, format!("FROM {}", self.source.sql(name)))
+                (create(&self.source, &table.columns), values, format!("FROM {}", self.source.sql(name)))
             }
             Stage::Dropped | Stage::Gone => (String::new(), nulls(&table.columns), "WHERE false".to_owned()),
         };
         let values = [values, nulls(&table.cleared)].concat().join(", ");
         format!("{sink} {source} INSERT INTO {} SELECT {values} {rest}", self.target.sql(name))
     }
+}
+
+/// Quotes even a plain name, which keeps its letter case.
+fn exact(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn pattern(text: &Ident) -> Result<Regex> {

@@ -13,6 +13,9 @@ use tiderace_base::types::{data_type_name, time_digits};
 const TABLES_MAX: usize = 2000;
 /// How many dropped tables it remembers.
 const GONE_MAX: usize = 10_000;
+/// Keys in the metadata of a listed table's schema.
+const TABLE_ID: &str = "tiderace.table-id";
+const COLUMNS_EVER: &str = "tiderace.columns-ever";
 /// How many tables a message names.
 const NAMED_MAX: usize = 5;
 
@@ -33,6 +36,9 @@ pub(super) struct CopiedTable {
     pub key: Vec<String>,
     /// What names the table to its connector.
     pub options: Vec<(String, String)>,
+    /// Where the database tells: the table's identity, and how many columns it has ever had.
+    pub id: Option<String>,
+    pub columns_ever: Option<String>,
     /// Dropped columns, which the target gets NULL for.
     pub cleared: Vec<(String, String)>,
     pub stage: Stage,
@@ -60,13 +66,13 @@ pub(crate) struct Consequences {
 }
 
 impl CopiedDatabase {
-    pub(super) fn placeholder() -> Self {
+    /// `names` are the options that name a table.
+    pub(super) fn placeholder(names: &[&str]) -> Self {
+        const NAME: &str = "each_table";
         let (columns, key) = (vec![("key".to_owned(), "BIGINT".to_owned())], vec!["key".to_owned()]);
-        let options = vec![("table-name".to_owned(), "each_table".to_owned())];
-        Self {
-            tables: [("each_table".to_owned(), CopiedTable { columns, key, options, ..Default::default() })].into(),
-            warnings: Vec::new(),
-        }
+        let options = names.iter().map(|key| ((*key).to_owned(), NAME.to_owned())).collect();
+        let table = CopiedTable { columns, key, options, ..CopiedTable::default() };
+        Self { tables: [(NAME.to_owned(), table)].into(), warnings: Vec::new() }
     }
 
     /// Removes the sinks of dropped tables, unless they `have_output` that is not published yet.
@@ -88,7 +94,7 @@ impl DatabaseCopy {
     pub(crate) fn follow(
         &self,
         before: Option<&CopiedDatabase>,
-        listed: Vec<ListedTable>,
+        mut listed: Vec<ListedTable>,
         is_requested: &dyn Fn(&str) -> bool,
         out: &mut Consequences,
     ) -> Result<CopiedDatabase> {
@@ -97,21 +103,25 @@ impl DatabaseCopy {
         // A job's names are case-insensitive.
         let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
         let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
+        // Of two tables with one name in the target, the earlier keeps it.
+        let known = BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
+        listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
         for table in listed {
             let name = table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name));
             existing.insert(name.clone());
             if !self.includes(&table.full_name()) {
                 continue;
             }
+            let was_copied = old(&name).is_some_and(|old| old.stage == Stage::Copied);
             let mut is_taken =
                 || now.tables.contains_key(&name) || *spellings.entry(name.to_lowercase()).or_insert(name.clone()) != name;
             match obstacle(&table)
                 .or_else(|| is_taken().then_some("another table has its name in the target, in some letter case"))
             {
-                Some(why) if before.is_none() || old(&name).is_some_and(|old| old.stage == Stage::Copied) => {
+                Some(why) if before.is_none() || was_copied && !now.tables.contains_key(&name) => {
                     refused.push(format!("`{}`: {why}", table.full_name()));
                 }
-                Some(why) => now.warnings.push(format!("table `{}` is not copied: {why}", self.source.of(&name))),
+                Some(why) => now.warnings.push(format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))),
                 None => {
                     let skipped = Some(table.description.unsupported.join(", ")).filter(|names| !names.is_empty());
                     now.warnings.extend(
@@ -169,7 +179,8 @@ impl DatabaseCopy {
             let digits = time_digits(field).map(|digits| format!("({digits})")).unwrap_or_default();
             (field.name().clone(), self.declared_type(data_type_name(field.data_type()) + &digits))
         });
-        CopiedTable { columns: columns.collect(), key: description.primary_key, options, ..CopiedTable::default() }
+        let [id, columns_ever] = [TABLE_ID, COLUMNS_EVER].map(|key| description.schema.metadata().get(key).cloned());
+        CopiedTable { columns: columns.collect(), key: description.primary_key, options, id, columns_ever, ..CopiedTable::default() }
     }
 
     /// What has happened to a table that is to be copied.
@@ -187,12 +198,12 @@ impl DatabaseCopy {
                 .at(self.span)
                 .hint(format!("{remedy} set 'resync.{name}' to any new text; or leave it out with EXCLUDING TABLE"))
         };
-        if old.stage != Stage::Copied {
+        if old.stage != Stage::Copied || old.id != new.id {
             if !is_requested && self.behavior != Behavior::Evolve {
-                return Err(stop("is back, but its target still has the rows from before", "to replace them,"));
+                return Err(stop("was created again, but its target still has the rows from before", "to replace them,"));
             }
             out.resync.push(self.source.of(name));
-            return Ok(Some("is back"));
+            return Ok(Some("was created again"));
         }
         if BTreeSet::from_iter(&old.key) != BTreeSet::from_iter(&new.key) && !is_requested {
             return Err(stop("has another primary key", "drop or rename its target, and"));
@@ -201,18 +212,14 @@ impl DatabaseCopy {
         if self.behavior == Behavior::Evolve {
             new.cleared = old.cleared.iter().chain(&old.columns).filter(is_dropped).cloned().collect();
         }
-        // The log has no rows for a new column's default.
-        let has_new_columns = new.columns.iter().any(|column| !old.columns.contains(column));
+        // The log has no rows for a new column's default. Another order may mean that columns have swapped their names.
+        let mut earlier = old.columns.iter();
+        let has_new_columns = new.columns_ever != old.columns_ever || !new.columns.iter().all(|column| earlier.any(|old| old == column));
         if has_new_columns || new.options != old.options || new.cleared.iter().any(|column| !old.cleared.contains(column)) {
             out.resync.push(self.source.of(name));
             return Ok(Some("was altered, and is read again"));
         }
-        if new.columns.len() < old.columns.len() {
-            return Ok(Some("has lost a column"));
-        }
-        // Their order doesn't matter.
-        new.columns.clone_from(&old.columns);
-        Ok(None)
+        Ok((new.columns.len() < old.columns.len()).then_some("has lost a column"))
     }
 
     fn note(&self, name: &str, change: &str, is_accepted: bool, out: &mut Consequences) -> Result<()> {
@@ -228,10 +235,12 @@ impl DatabaseCopy {
 }
 
 /// Why a table can't be copied.
-fn obstacle(table: &ListedTable) -> Option<&'static str> {
+fn obstacle(table: &ListedTable) -> Option<&str> {
     let (description, columns) = (&table.description, table.description.schema.fields());
     if description.primary_key.is_empty() {
         Some("it has no primary key")
+    } else if let Some(note) = description.notes.first() {
+        Some(note)
     } else if description.primary_key.iter().any(|column| description.unsupported.contains(column)) {
         Some("its primary key has a column that cannot be read")
     } else if BTreeSet::from_iter(columns.iter().map(|column| column.name().to_lowercase())).len() < columns.len() {

@@ -40,7 +40,8 @@ fn is_repeatable(chain: &FusedChain) -> bool {
 
 impl Comparison<'_> {
     pub(super) fn history(&self, flow: &Flow) -> History {
-        let mut kept = flow.origins.iter().filter(|origin| self.decisions[*origin].from.is_some()).peekable();
+        let is_kept = |origin: &&usize| self.decisions[*origin].from.is_some() && !self.new.never_has_rows(**origin);
+        let mut kept = flow.origins.iter().filter(is_kept).peekable();
         if flow.origins.iter().any(|origin| self.decisions[origin].skips_earlier_rows) {
             History::Gone
         } else if kept.peek().is_none() {

@@ -176,6 +176,11 @@ impl<'j> Outline<'j> {
     pub(super) fn has_snapshot(&self, at: usize) -> bool {
         self.operator(at).is_some_and(|operator| operator.has_snapshot())
     }
+
+    /// Unrelated statements may share such a node, so it must not start again with one of them.
+    pub(super) fn never_has_rows(&self, at: usize) -> bool {
+        matches!(&self.node(at).op, StreamOp::Values(rows) if rows.num_rows() == 0)
+    }
 }
 
 /// Sources and sinks are named after their tables.

@@ -77,8 +77,8 @@ impl Resync {
             }
             Role::Sink(spec) if !spec.sink.capabilities().replaces_rows && spec.sink.planned().target().is_some() => {
                 return Some(format!(
-                    "sink `{table}` ({connector}) cannot replace its rows; that takes a primary key, exactly-once delivery \
-                     without partial commits, and a connector that supports it"
+                    "sink `{table}` ({connector}) cannot replace its rows; that takes a primary key, a connector that supports it, \
+                     and its default options for delivery and commits"
                 ));
             }
             Role::Sink(_) if targets::is_shared(outline, table) => {
@@ -152,7 +152,8 @@ fn needed_by(outline: &Outline<'_>, entry: &Entry, with_state: bool) -> Vec<usiz
     let sink = entry.descriptor.table.as_deref().filter(|_| entry.descriptor.class == Class::Sink);
     let mut needed = Vec::from_iter(sink.into_iter().flat_map(|table| outline.sinks_of(table)).map(|other| other.node));
     for input in &entry.descriptor.inputs {
-        needed.extend(input.origins.iter().filter(|origin| !with_state || input.is_transient || !outline.has_snapshot(**origin)));
+        let origins = input.origins.iter().filter(|origin| !outline.never_has_rows(**origin));
+        needed.extend(origins.filter(|origin| !with_state || input.is_transient || !outline.has_snapshot(**origin)));
     }
     needed
 }

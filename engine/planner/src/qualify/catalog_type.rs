@@ -3,12 +3,10 @@
 use super::jdbc::{JDBC, JdbcCatalog};
 use crate::connect::table_options::unknown_options;
 use crate::connect::{Connectors, Options};
-use crate::databases::statement::{DatabaseName, TargetKind};
+use crate::databases::statement::{DatabaseName, MYSQL_CDC, POSTGRES_CDC, TargetKind};
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::statement::catalog::ICEBERG;
 
-pub(super) const MYSQL_CDC: &str = "mysql-cdc";
-pub(super) const POSTGRES_CDC: &str = "postgres-cdc";
 const TYPES: &str = "supported types: 'iceberg', 'jdbc', 'mysql', 'postgres', 'delta-catalog', 'generic_in_memory'";
 /// The options that describe the catalog itself, and so are not passed to its tables.
 const OWN_KEYS: &[&str] = &["type", "default-database", "property-version", "cache-enabled"];

@@ -2,8 +2,9 @@
 
 use std::fmt::{self, Write as _};
 
-use super::catalog_type::{MYSQL_CDC, POSTGRES_CDC, for_tables};
+use super::catalog_type::for_tables;
 use crate::connect::{Connectors, Options};
+use crate::databases::statement::{MYSQL_CDC, POSTGRES_CDC};
 use crate::error::Result;
 
 pub(super) const JDBC: &str = "jdbc";

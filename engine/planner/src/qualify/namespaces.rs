@@ -5,11 +5,11 @@ use std::path::Path;
 
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-use super::catalog_type::{CatalogType, POSTGRES_CDC, default_database, refuse_options};
+use super::catalog_type::{CatalogType, default_database, refuse_options};
 use super::like::Declarations;
 use super::references::{self, Access, Mode};
 use crate::connect::{Connectors, Options};
-use crate::databases::statement::{DatabaseCopy, DatabaseName};
+use crate::databases::statement::{DatabaseCopy, DatabaseName, POSTGRES_CDC};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
 use crate::parse::ast::{DropKind, Statement, StatementKind};

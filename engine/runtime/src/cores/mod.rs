@@ -29,6 +29,7 @@ pub(crate) mod thread;
 mod timing;
 pub(crate) mod undo;
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -629,20 +630,22 @@ impl Core {
         Ok(worked)
     }
 
-    /// Whether a source may end `epoch`: it is before the next cut, and not too far ahead of the other nodes.
-    fn may_end(&self, epoch: Epoch) -> bool {
-        let mut nodes = self.nodes.iter().zip(&self.inboxes);
+    /// Whether a source may end `epoch`: it is before the next cut, and not too far ahead of the other nodes. `slowest` keeps
+    /// their earliest epoch for the next source.
+    fn may_end(&self, epoch: Epoch, slowest: &OnceCell<Option<u64>>) -> bool {
+        let others =
+            self.nodes.iter().zip(&self.inboxes).filter(|(node, _)| !node.done && !matches!(node.stage, Stage::Source(_)));
         self.allows(epoch)
-            && nodes.all(|(node, inbox)| {
-                node.done || matches!(node.stage, Stage::Source(_)) || epoch.0 < inbox.epoch().0 + EPOCHS_MAX
-            })
+            && slowest
+                .get_or_init(|| others.map(|(_, inbox)| inbox.epoch().0).min())
+                .is_none_or(|slowest| epoch.0 < slowest + EPOCHS_MAX)
     }
 
     /// The epoch that the node must end now, if it is a source.
-    fn due_epoch(&self, at: usize, now_us: i64) -> Option<Epoch> {
+    fn due_epoch(&self, at: usize, now_us: i64, slowest: &OnceCell<Option<u64>>) -> Option<Epoch> {
         let Stage::Source(source) = &self.nodes[at].stage else { return None };
         let is_early = source.can_end_early() && self.early.as_ref().is_some_and(|early| early.is_early(source.epoch()));
-        ((is_early || source.is_due(now_us)) && self.may_end(source.epoch())).then(|| source.epoch())
+        ((is_early || source.is_due(now_us)) && self.may_end(source.epoch(), slowest)).then(|| source.epoch())
     }
 
     fn cut_marks(&mut self, now_us: i64) -> Result<bool> {
@@ -651,8 +654,9 @@ impl Core {
         // In rounds, so that an early epoch that one source finds is also ended by the sources before it.
         let mut has_cut = true;
         while std::mem::take(&mut has_cut) {
+            let slowest = OnceCell::new();
             for at in 0..self.nodes.len() {
-                let Some(epoch) = self.due_epoch(at, now_us) else { continue };
+                let Some(epoch) = self.due_epoch(at, now_us, &slowest) else { continue };
                 if !self.end_with_source(at) {
                     continue;
                 }
@@ -682,12 +686,13 @@ impl Core {
     /// When an idle core must run again, µs.
     fn due_us(&self, now_us: i64) -> i64 {
         let mut until_us = now_us.saturating_add(SLEEP_US_MAX).min(self.early.as_ref().map_or(i64::MAX, EarlyEpochs::due_us));
+        let slowest = OnceCell::new();
         for node in &self.nodes {
             until_us = until_us.min(node.pause.until_us().unwrap_or(i64::MAX));
             if let Stage::Source(source) = &node.stage
                 && !source.is_closed()
             {
-                if source.due_us() < until_us && self.may_end(source.epoch()) {
+                if source.due_us() < until_us && self.may_end(source.epoch(), &slowest) {
                     until_us = source.due_us();
                 }
                 until_us = until_us.min(source.retry_at_us().unwrap_or(i64::MAX));

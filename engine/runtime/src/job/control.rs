@@ -313,7 +313,9 @@ fn a_bug(message: String) -> Diagnostic {
 
 /// Adds the node's name to a diagnostic, unless already present.
 pub fn at_node(mut failure: Diagnostic, kind: &str, node: &str) -> Diagnostic {
-    if !failure.message.contains(&format!("`{node}`")) {
+    // The tables of a database share one log, so any of their sources may report on another's table.
+    let names_table = failure.code == Code::CapturedTableChanged && failure.message.starts_with("table ");
+    if !names_table && !failure.message.contains(&format!("`{node}`")) {
         failure.message = format!("{kind} `{node}`: {}", failure.message);
     }
     failure

@@ -36,9 +36,12 @@ impl Pass<'_> {
 
     /// Whether all workers but the `absent` ones run, and can go on in another epoch.
     pub(super) fn can_follow(&self, absent: &[AbsentWorker]) -> bool {
+        // A changed table may have failed the run, and the workers then wait for the next order.
+        let is_well =
+            |state| state == WorkerState::Running || (state == WorkerState::Starting && self.changed_tables().is_some());
         let can_follow = |ordinal| {
             !self.hosts.contains_key(&ordinal)
-                && self.reply(ordinal).is_some_and(|reply| reply.can_rescale && reply.state == WorkerState::Running)
+                && self.reply(ordinal).is_some_and(|reply| reply.can_rescale && is_well(reply.state))
         };
         self.has_peers_in_template()
             && !self.observed.pods.iter().any(|pod| pod.has_proxy_before_peers)

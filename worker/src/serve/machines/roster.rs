@@ -289,6 +289,15 @@ mod tests {
     }
 
     #[test]
+    fn workers_that_ask_for_another_start_at_once_get_one() {
+        let mut rosters = running(true);
+        [0, 2].into_iter().for_each(|at| rosters[at].start_again(100, at));
+        assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(202); 3]);
+        rosters[1].start_again(100, 1);
+        assert_eq!(order(&rosters[1]), (vec![], 202, true));
+    }
+
+    #[test]
     fn one_broken_link_makes_nobody_absent() {
         let mut roster = running(true).remove(1);
         roster.announce(&own(0, 3, "a"), [1].into());

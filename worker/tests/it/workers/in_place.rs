@@ -36,7 +36,7 @@ pub(super) fn is_committed(status: &Value) -> bool {
 /// Stops the workers and records the next epoch, without telling the running processes. Returns the request.
 fn stop_and_annotate(pods: &mut Pods, workers: usize, absent: &Value) -> Value {
     let first = present(workers, absent).next().unwrap();
-    let status = pods.await_status(first, is_committed);
+    let status = pods.await_status(first, |status| status["startedFrom"]["isCommitted"] == true);
     let (epoch, before) = (status["epoch"].as_u64().unwrap(), status["cluster"]["workers"].as_array().unwrap().len());
     pods.call(first, "POST", "/v1/stop", &json!({"operationId": "rescale", "epoch": epoch, "mode": "Drain"}).to_string());
     present(before, absent).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
@@ -59,6 +59,16 @@ fn follow(pods: &Pods, request: &Value, told: usize) {
 /// All pods get the request.
 pub(crate) fn rescale(pods: &mut Pods, workers: usize) {
     rescale_without(pods, workers, &json!([]));
+}
+
+/// Gives the same workers a new order.
+#[cfg(feature = "full")]
+pub(super) fn order_again(pods: &mut Pods) {
+    // Between two runs, no worker passes the order on.
+    let stop = json!({"operationId": "rescale", "epoch": pods.status(0)["epoch"], "mode": "Drain"}).to_string();
+    pods.all().rev().for_each(|pod| drop(pods.call(pod, "POST", "/v1/stop", &stop)));
+    let request = stop_and_annotate(pods, pods.all().end, &json!([]));
+    follow(pods, &request, pods.all().end);
 }
 
 pub(super) fn rescale_without(pods: &mut Pods, workers: usize, absent: &Value) {

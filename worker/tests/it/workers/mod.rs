@@ -2,6 +2,8 @@
 
 mod absent;
 pub(crate) mod copies;
+#[cfg(feature = "full")]
+mod databases;
 pub(crate) mod failover;
 mod hints;
 #[cfg(feature = "kafka")]

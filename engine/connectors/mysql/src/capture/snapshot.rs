@@ -16,6 +16,8 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
 /// Chunks begin at this size and double, as the rows' size is unknown.
 const FIRST_CHUNK_ROWS: usize = 128;
 const CHUNK_BYTES_MAX: usize = 16 << 20;
+/// A delivery wakes the reader of each table, so with many tables it has several chunks.
+const READERS_PER_CHUNK: usize = 8;
 /// Frees a table's metadata lock, for which DDL would wait.
 const UNLOCK: &str = "ROLLBACK TO SAVEPOINT unlocked";
 
@@ -23,13 +25,21 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, variables: &Vari
     let is_bounded = capture.settings.start == Start::Snapshot;
     while capture.tables.iter().any(|table| !table.offset.is_complete()) {
         if open_view(capture, connection, variables)? {
-            let since = Instant::now();
+            let (since, bytes_max, mut chunks) = (Instant::now(), capture.bytes_max.min(CHUNK_BYTES_MAX), 0);
             for at in 0..capture.tables.len() {
                 let mut rows = FIRST_CHUNK_ROWS;
                 while !capture.tables[at].offset.is_complete() && (is_bounded || since.elapsed() < VIEW_AGE_MAX) {
-                    rows = read_chunk(&mut capture.tables[at], connection, rows, capture.bytes_max.min(CHUNK_BYTES_MAX))?;
-                    capture.deliver()?;
+                    let bytes;
+                    (rows, bytes) = read_chunk(&mut capture.tables[at], connection, rows, bytes_max)?;
+                    (capture.bytes, chunks) = (capture.bytes + bytes, chunks + 1);
+                    if chunks * READERS_PER_CHUNK >= capture.tables.len() || capture.bytes >= bytes_max / 2 {
+                        capture.deliver()?;
+                        chunks = 0;
+                    }
                 }
+            }
+            if chunks > 0 {
+                capture.deliver()?;
             }
         }
         connection.execute("COMMIT")?;
@@ -60,8 +70,8 @@ fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Var
     Ok(!catch_up.has_overflowed(capture))
 }
 
-/// Returns the number of rows for the next chunk.
-fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, bytes_max: usize) -> Attempt<usize> {
+/// Returns the number of rows for the next chunk, and the size of this one.
+fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, bytes_max: usize) -> Attempt<(usize, usize)> {
     let rows_max = rows_max.min(table.settings.chunk_rows);
     let last = if let Progress::Through(key) = &table.offset.progress { Some(key) } else { None };
     connection.begin_query(&table.description.select(&table.settings, last, rows_max))?;
@@ -89,5 +99,5 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
         table.offset_mut().progress = Progress::Through(table.description.key_of(&row));
     }
     table.emit_recent(connection)?;
-    Ok(if bytes < bytes_max { 2 * rows } else { rows })
+    Ok((if bytes < bytes_max { 2 * rows } else { rows }, bytes))
 }

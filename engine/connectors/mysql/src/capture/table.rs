@@ -77,7 +77,8 @@ impl Table {
 
     /// The error for a change that the job can't follow; `why` continues the table's name.
     pub(super) fn changed(&self, why: &str) -> Fault {
-        Diagnostic::new(Code::CapturedTableChanged, format!("table {} {why}", self.settings.full_name())).hint(START_OVER).into()
+        let hint = format!("its name in the job is `{}`; {START_OVER}", self.settings.name);
+        Diagnostic::new(Code::CapturedTableChanged, format!("table {} {why}", self.settings.full_name())).hint(hint).into()
     }
 
     pub(super) fn describe(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {

@@ -1,0 +1,362 @@
+//! `CREATE DATABASE … AS DATABASE`: the targets must equal the source after random changes of rows and tables, and kills.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use serde_json::json;
+use tiderace_testing::rounds;
+
+use super::failover::order;
+use super::mysql::server::Server as Mysql;
+use super::pods::Pods;
+use super::postgres::Server as Postgres;
+use super::{holds, in_place, until};
+use crate::commands::{assert_refused, command};
+use crate::savepoints::{Running, Site};
+
+const LAKES: &str = "CREATE CATALOG ice WITH ('type' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'ice');
+    CREATE CATALOG delta WITH ('type' = 'delta-catalog');";
+
+/// Its database `shop` is a source, and `copy` a target.
+enum Server {
+    Mysql(Mysql),
+    Postgres(Postgres),
+}
+
+impl Server {
+    fn mysql() -> Option<Self> {
+        let server = Mysql::start()?;
+        server.sql("CREATE DATABASE copy; GRANT ALL ON copy.* TO reader");
+        Some(Self::Mysql(server))
+    }
+
+    fn postgres() -> Self {
+        let server = Postgres::start();
+        server.run("sql", "CREATE DATABASE shop; CREATE DATABASE copy; ALTER ROLE cdc SUPERUSER PASSWORD 'secret'");
+        Self::Postgres(server)
+    }
+
+    fn sql_in(&self, database: &str, statements: &str) -> Vec<String> {
+        match self {
+            Self::Mysql(server) => server.sql(&format!("USE {database}; {statements}")),
+            Self::Postgres(server) => {
+                server.run("sql", &format!("\\set QUIET on\n\\c {database}\n{statements}")).lines().map(str::to_owned).collect()
+            }
+        }
+    }
+
+    fn sql(&self, statements: &str) -> Vec<String> {
+        self.sql_in("shop", statements)
+    }
+
+    fn catalog(&self, name: &str) -> String {
+        let (kind, port, user) = match self {
+            Self::Mysql(server) => ("mysql", server.port, "reader"),
+            Self::Postgres(server) => ("postgresql", server.port, "cdc"),
+        };
+        format!(
+            "CREATE CATALOG {name} WITH ('type' = 'jdbc', 'base-url' = 'jdbc:{kind}://127.0.0.1:{port}', 'default-database' = 'shop',
+               'username' = '{user}', 'password' = 'secret');"
+        )
+    }
+
+    /// Copies `shop` to `target`, which may have options.
+    fn copy(&self, catalog: &str, target: &str, tables: &str) -> String {
+        let slot = if matches!(self, Self::Postgres(_)) { "/*+ OPTIONS('slot.name' = 'copy') */" } else { "" };
+        format!("{} CREATE DATABASE {target} AS DATABASE {catalog}.shop INCLUDING {tables} {slot};", self.catalog(catalog))
+    }
+}
+
+/// The rows of a table in a lake, like those of [`Server::sql`].
+fn in_lake(site: &Site, folder: &str, values: &str) -> Vec<String> {
+    let out = command(site, &["query", &format!("SELECT {values} FROM '{folder}' ORDER BY id"), "--format", "csv"]);
+    out.rows.lines().skip(1).map(|line| line.replace(',', "|")).chain((out.exit != 0).then_some(out.notes)).collect()
+}
+
+/// Makes random changes, and knows each table's columns besides its key.
+struct Changes {
+    seed: u64,
+    names: u64,
+    tables: BTreeMap<String, Vec<String>>,
+}
+
+impl Changes {
+    fn below(&mut self, limit: usize) -> usize {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.seed >> 33) as usize % limit
+    }
+
+    fn name(&mut self, prefix: &str) -> String {
+        self.names += 1;
+        format!("{prefix}{}", self.names)
+    }
+
+    fn any_table(&mut self) -> (String, Vec<String>) {
+        let at = self.below(self.tables.len());
+        self.tables.iter().nth(at).map(|(name, columns)| (name.clone(), columns.clone())).unwrap()
+    }
+
+    fn create(&mut self) -> String {
+        let (table, column) = (self.name("t"), self.name("c"));
+        self.tables.insert(table.clone(), vec![column.clone()]);
+        format!("CREATE TABLE {table} (id INT PRIMARY KEY, {column} INT); INSERT INTO {table} VALUES (1, 1), (2, 2), (3, 3);")
+    }
+
+    fn of_rows(&mut self) -> String {
+        let mut sql = String::new();
+        for _ in 0..30 {
+            let ((table, columns), id, value) = (self.any_table(), self.below(12), self.below(100));
+            let column = &columns[self.below(columns.len())];
+            let delete = format!("DELETE FROM {table} WHERE id = {id};");
+            match self.below(3) {
+                0 => write!(sql, "{delete} INSERT INTO {table} (id, {column}) VALUES ({id}, {value});"),
+                1 => write!(sql, "UPDATE {table} SET {column} = {value} WHERE id % 3 = {};", id % 3),
+                _ => write!(sql, "{delete}"),
+            }
+            .unwrap();
+        }
+        sql
+    }
+
+    fn of_table(&mut self, server: &Server, kind: usize) -> String {
+        let ((table, mut columns), new) = (self.any_table(), self.name("c"));
+        let change = match kind % 6 {
+            0 => return self.create(),
+            1 if self.tables.len() > 2 => {
+                self.tables.remove(&table);
+                return format!("DROP TABLE {table};");
+            }
+            2 if columns.len() > 1 => format!("DROP COLUMN {}", columns.remove(0)),
+            3 => format!("RENAME COLUMN {} TO {new}", std::mem::replace(&mut columns[0], new.clone())),
+            4 => {
+                let (verb, kind) = if matches!(server, Server::Mysql(_)) { ("MODIFY", "") } else { ("ALTER", "TYPE") };
+                format!("{verb} {0} {kind} BIGINT; UPDATE {table} SET {0} = 5000000000 WHERE id < 3", columns[0])
+            }
+            _ => {
+                columns.push(new.clone());
+                format!("ADD COLUMN {new} INT DEFAULT 7")
+            }
+        };
+        self.tables.insert(table.clone(), columns);
+        format!("ALTER TABLE {table} {change};")
+    }
+}
+
+fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
+    let (site, mut changes) = (Site::new(), Changes { seed, names: 0, tables: BTreeMap::new() });
+    source.sql(&String::from_iter((0..3).map(|_| changes.create())));
+    let copies = [("a", "ice.copy"), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
+    let copies = copies.map(|(catalog, target)| source.copy(catalog, target, "ALL TABLES")).concat();
+    site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {LAKES} {} {copies}", target.catalog("db")));
+    let start = |workers: usize| site.start(&format!("run job.sql --checkpoint-dir state --workers {workers} --cores 1"));
+    let await_rows = |job: &mut Running, changes: &Changes| {
+        for (table, columns) in &changes.tables {
+            let values = String::from_iter(columns.iter().map(|column| format!("coalesce({column}, -1), "))) + "id";
+            let select = format!("SELECT {values} FROM {table} ORDER BY id");
+            let expected = source.sql(&select);
+            let count = format!(
+                "SELECT count(*) FROM information_schema.columns WHERE table_schema IN ('copy', 'public') AND table_name = '{table}'
+                 AND column_name IN ('{}')",
+                columns.join("', '")
+            );
+            let in_database = || match target.sql_in("copy", &count) == [columns.len().to_string()] {
+                true => target.sql_in("copy", &select),
+                false => vec!["columns are missing".to_owned()],
+            };
+            let in_lake = |folder: &str| in_lake(&site, &format!("{folder}/{table}"), &values);
+            for read in [&in_database as &dyn Fn() -> _, &|| in_lake("ice/copy"), &|| in_lake("delta")] {
+                until(&select, || {
+                    assert!(!job.has_exited(), "{}", job.notes());
+                    let found = read();
+                    holds(found == expected, (found, &expected, job.notes()))
+                });
+            }
+        }
+    };
+    let mut job = start(3);
+    await_rows(&mut job, &changes);
+    for round in 0..rounds(3, 12) {
+        for kind in [2 * round, 2 * round + 5] {
+            source.sql(&[changes.of_rows(), changes.of_table(source, kind), changes.of_rows()].concat());
+            // The kill comes before the job knows of the change, or while it follows it.
+            if changes.below(2) == 0 {
+                let restarts = job.notes().matches("resuming").count();
+                job.until("a restart", || true);
+                until("a restart", || holds(kind % 6 != 0 || job.notes().matches("resuming").count() > restarts, ()));
+                drop(job);
+                job = start(2 + changes.below(2));
+            }
+        }
+        await_rows(&mut job, &changes);
+    }
+    job.stop();
+}
+
+#[test]
+fn copies_of_mysql_follow_random_changes() {
+    let Some(mysql) = Server::mysql() else { return };
+    targets_follow_random_changes(&mysql, &Server::postgres(), 1);
+}
+
+#[test]
+fn copies_of_postgres_follow_random_changes() {
+    let Some(mysql) = Server::mysql() else { return };
+    targets_follow_random_changes(&Server::postgres(), &mysql, 2);
+}
+
+#[test]
+fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
+    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    let create =
+        |name: &str| format!("CREATE TABLE {name} (id INT PRIMARY KEY, v INT); INSERT INTO {name} VALUES (1, 10), (2, 20);");
+    source.sql(&(["a", "b", "skipped"].map(create).concat() + "CREATE TABLE keyless (v INT)"));
+    let write_job = |settings: &str, tables: &str| {
+        let [kept, dropped] = [("x", "ice.kept"), ("y", "ice.dropped WITH ('schema.change.behavior' = 'evolve')")]
+            .map(|(catalog, target)| source.copy(catalog, target, tables));
+        site.write_sql("job", &format!("{settings} {LAKES} {kept} {dropped}"));
+    };
+    let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
+    let await_rows = |job: &mut Running, table: &str, rows: &[&str]| {
+        job.until(table, || in_lake(&site, &format!("ice/{table}"), "id, v") == rows);
+    };
+    write_job("", "ALL TABLES");
+    site.start("run job.sql").fails_with(&["needs checkpoints"]);
+    start().fails_with(&["`keyless`: it has no primary key", "EXCLUDING TABLE"]);
+    let tables = "ALL TABLES EXCLUDING TABLE 'skip.*|keyless'";
+    write_job("", tables);
+    let mut job = start();
+    await_rows(&mut job, "dropped/b", &["1|10", "2|20"]);
+    await_rows(&mut job, "kept/b", &["1|10", "2|20"]);
+    assert!(!site.path("ice/kept/skipped").exists());
+
+    source.sql("DROP TABLE b; ALTER TABLE a DROP v; INSERT INTO a VALUES (3); CREATE TABLE later (v INT)");
+    await_rows(&mut job, "dropped/b", &[]);
+    await_rows(&mut job, "dropped/a", &["1|", "2|", "3|"]);
+    await_rows(&mut job, "kept/a", &["1|10", "2|20", "3|"]);
+    await_rows(&mut job, "kept/b", &["1|10", "2|20"]);
+    until("the warning", || holds(job.notes().contains("`x.shop.later` is not copied: it has no primary key"), job.notes()));
+
+    source.sql("CREATE TABLE b (id INT PRIMARY KEY, v INT); INSERT INTO b VALUES (5, 50); INSERT INTO a VALUES (4)");
+    job.fails_with(&["TR-3273", "was created again", "resync.b"]);
+    assert_eq!(in_lake(&site, "ice/kept/b", "id, v"), ["1|10", "2|20"]);
+    write_job("SET 'resync.b' = 'once';", tables);
+    let mut job = start();
+    await_rows(&mut job, "kept/b", &["5|50"]);
+    await_rows(&mut job, "dropped/a", &["1|", "2|", "3|", "4|"]);
+
+    source.sql("ALTER TABLE b MODIFY v VARCHAR(9); INSERT INTO b VALUES (6, 'six'); INSERT INTO a VALUES (5)");
+    job.fails_with(&["TR-3305", "`v`"]);
+    source.sql("DELETE FROM b WHERE id = 6; ALTER TABLE b MODIFY v INT; INSERT INTO b VALUES (7, 70)");
+    site.start("resync state b").succeeds();
+    let mut job = start();
+    await_rows(&mut job, "kept/b", &["5|50", "7|70"]);
+    await_rows(&mut job, "dropped/a", &["1|", "2|", "3|", "4|", "5|"]);
+
+    source.sql("TRUNCATE b; INSERT INTO b VALUES (8, 80)");
+    job.fails_with(&["tiderace resync"]);
+    site.start("resync state b").succeeds();
+    await_rows(&mut start(), "kept/b", &["8|80"]);
+}
+
+#[test]
+fn postgres_tables_and_columns_are_known_by_identity() {
+    let (source, site) = (Server::postgres(), Site::new());
+    source.sql("CREATE TABLE s_t (id int PRIMARY KEY, v int); INSERT INTO s_t VALUES (1, 10)");
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+    let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
+    let rows = || in_lake(&site, "ice/copy/s_t", "id, v");
+    job.until("the copy", || rows() == ["1|10"]);
+    source.sql(
+        "BEGIN; ALTER TABLE s_t DROP v; ALTER TABLE s_t ADD v int; CREATE UNLOGGED TABLE u (id int PRIMARY KEY);
+         CREATE SCHEMA s; CREATE TABLE s.t (id int PRIMARY KEY); COMMIT",
+    );
+    job.until("the new column", || rows() == ["1|"]);
+    let notes = job.notes();
+    assert!(notes.contains("`x.shop.u` is not copied: only logged") && notes.contains("`x.shop.s.t` is not copied"), "{notes}");
+    source.sql("BEGIN; DROP TABLE s_t; CREATE TABLE s_t (id int PRIMARY KEY, v int, w int); COMMIT");
+    job.fails_with(&["was created again", "resync.s_t"]);
+    assert_eq!(rows(), ["1|"]);
+}
+
+#[test]
+fn mistakes_are_found_without_a_server() {
+    let site = Site::new();
+    let login = "'hostname' = '127.0.0.1', 'username' = 'u'";
+    let check = |statement: &str| {
+        let catalogs = format!("CREATE CATALOG my WITH ('type' = 'mysql', {login}); CREATE CATALOG pg WITH ('type' = 'postgres', {login});");
+        site.write_sql("job", &format!("{LAKES} {catalogs} CREATE DATABASE {statement};"));
+        command(&site, &["check", "job.sql"])
+    };
+    let valid = check("IF NOT EXISTS ice.a AS DATABASE pg.b INCLUDING TABLE 'c.*' EXCLUDING TABLE 'cd' /*+ OPTIONS('slot.name' = 's') */");
+    assert_eq!(valid.exit, 0, "{}", valid.notes);
+    for (statement, message) in [
+        ("ice.a AS DATABASE pg.b INCLUDING ALL TABLES", "'slot.name' is missing"),
+        ("ice.a AS DATABASE my.b INCLUDING ALL TABLES /*+ OPTIONS('prot' = '1') */", "did you mean 'port'"),
+        ("ice.a AS DATABASE my.b INCLUDING ALL TABLES /*+ OPTIONS('table-name' = 't') */", "is set for each table"),
+        ("ice.a AS DATABASE my.b /*+ OPTIONS('port' = '1') */ INCLUDING ALL TABLES", "OPTIONS hint"),
+        ("ice.a WITH ('schema.change.behavior' = 'ignore') AS DATABASE my.b INCLUDING ALL TABLES", "lenient"),
+        ("ice.a AS DATABASE my.b INCLUDING TABLE 'a)|(b'", "not a regular expression"),
+        ("ice.a AS DATABASE ice.b INCLUDING ALL TABLES", "not a MySQL or PostgreSQL database"),
+        ("pg.a AS DATABASE my.b INCLUDING ALL TABLES", "cannot copy a database into `pg.a`"),
+        ("delta.a AS DATABASE my.b INCLUDING ALL TABLES", "'table-path' is missing"),
+    ] {
+        assert_refused(&check(statement), message);
+    }
+}
+
+#[test]
+fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
+    let (Some(server), site) = (Mysql::start(), Site::new()) else { return };
+    server.sql(
+        "USE shop; CREATE TABLE a (id INT PRIMARY KEY, v INT); CREATE TABLE b LIKE a; INSERT INTO a VALUES (1, 10), (2, 20)",
+    );
+    std::fs::create_dir(site.path("secrets")).unwrap();
+    std::fs::write(site.path("secrets/password"), "secret").unwrap();
+    std::fs::copy(crate::root().join("examples/mysql-to-iceberg.sql"), site.path("job.sql")).unwrap();
+    let flags = format!(
+        "job.sql --checkpoint-dir state --secrets secrets -D host=127.0.0.1 -D port={} --set checkpoint.interval=200ms",
+        server.port
+    );
+    let verify = |more: &str| command(&site, &Vec::from_iter(format!("verify {flags} {more}").split_whitespace()));
+    let mut job = site.start(&format!("run {flags} --cores 1"));
+    job.until("the copy", || in_lake(&site, "warehouse/shop/a", "id, v") == ["1|10", "2|20"]);
+    assert_eq!(verify("").exit, 0);
+    // The log doesn't have these changes.
+    server.sql("USE shop; SET sql_log_bin = 0; DELETE FROM a WHERE id = 1; UPDATE a SET v = 0; INSERT INTO b VALUES (3, 30)");
+    let found = verify("");
+    assert_eq!((found.exit, found.rows.matches(r#""event":"difference""#).count()), (1, 3), "{}{}", found.rows, found.notes);
+    let repaired = verify("--repair");
+    assert_eq!(repaired.exit, 0, "{}{}", repaired.rows, repaired.notes);
+    assert_eq!(["a", "b"].map(|table| in_lake(&site, &format!("warehouse/shop/{table}"), "id, v")), [["2|0"], ["3|30"]]);
+    job.stop();
+}
+
+#[test]
+fn pods_ask_for_a_new_order_when_tables_change() {
+    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    source.sql("CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 10), (2, 20)");
+    let mut pods = Pods::new(3);
+    order(&mut pods, json!({"id": "first", "hasVolume": true}));
+    let lakes = LAKES.replace("= 'ice')", &format!("= '{}')", site.path("ice").display()));
+    pods.set_job(&format!("SET 'checkpoint.interval' = '200 ms'; {lakes} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+    in_place::annotate(&mut pods, "");
+    pods.start_all();
+    // The last one fails the source.
+    let changes: [(&str, &str, &str, &[&str]); 3] = [
+        ("CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO b VALUES (1)", "b", "id", &["1"]),
+        ("ALTER TABLE a ADD w INT DEFAULT 7", "a", "id, w", &["1|7", "2|7"]),
+        ("ALTER TABLE a RENAME COLUMN v TO u; UPDATE a SET u = 11 WHERE id = 1", "a", "id, u", &["1|11", "2|20"]),
+    ];
+    for (round, (change, table, values, rows)) in changes.into_iter().enumerate() {
+        pods.all().for_each(|worker| drop(pods.await_status(worker, in_place::is_committed)));
+        source.sql(change);
+        if round == 1 {
+            pods.kill(0);
+            pods.start(0);
+        }
+        pods.await_status(0, |status| status["notices"].to_string().contains("TablesChanged"));
+        in_place::order_again(&mut pods);
+        until(change, || holds(in_lake(&site, &format!("ice/copy/{table}"), values) == rows, pods.log(0)));
+        assert!(!pods.status(0)["notices"].to_string().contains("TablesChanged"));
+    }
+}
