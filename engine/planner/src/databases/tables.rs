@@ -104,7 +104,8 @@ impl DatabaseCopy {
         let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
         let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
         // Of two tables with one name in the target, the earlier keeps it.
-        let known = BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
+        let known =
+            BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
         listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
         for table in listed {
             let name = table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name));
@@ -180,7 +181,14 @@ impl DatabaseCopy {
             (field.name().clone(), self.declared_type(data_type_name(field.data_type()) + &digits))
         });
         let [id, columns_ever] = [TABLE_ID, COLUMNS_EVER].map(|key| description.schema.metadata().get(key).cloned());
-        CopiedTable { columns: columns.collect(), key: description.primary_key, options, id, columns_ever, ..CopiedTable::default() }
+        CopiedTable {
+            columns: columns.collect(),
+            key: description.primary_key,
+            options,
+            id,
+            columns_ever,
+            ..CopiedTable::default()
+        }
     }
 
     /// What has happened to a table that is to be copied.
@@ -214,7 +222,8 @@ impl DatabaseCopy {
         }
         // The log has no rows for a new column's default. Another order may mean that columns have swapped their names.
         let mut earlier = old.columns.iter();
-        let has_new_columns = new.columns_ever != old.columns_ever || !new.columns.iter().all(|column| earlier.any(|old| old == column));
+        let has_new_columns =
+            new.columns_ever != old.columns_ever || !new.columns.iter().all(|column| earlier.any(|old| old == column));
         if has_new_columns || new.options != old.options || new.cleared.iter().any(|column| !old.cleared.contains(column)) {
             out.resync.push(self.source.of(name));
             return Ok(Some("was altered, and is read again"));

@@ -8,7 +8,6 @@
 
 mod catalog_type;
 mod current_database;
-mod describe;
 mod jdbc;
 mod like;
 pub(crate) mod namespaces;

@@ -112,7 +112,7 @@ impl Namespaces {
     }
 
     /// Like [`Self::locate`], if `name` is the catalog of a database server, or one of its databases.
-    pub(super) fn locate_database(&self, name: &ObjectName) -> Option<(String, Options)> {
+    pub(crate) fn locate_database(&self, name: &ObjectName) -> Option<(String, Options)> {
         let path = parts(name);
         let catalog = &self.catalogs[self.catalog(path.first()?).ok()?];
         let database = path.get(1).map_or(&catalog.databases[0], |database| &database.value);

@@ -425,7 +425,9 @@ mod tests {
 
     #[test]
     fn each_listed_key_is_taken_and_no_other() {
-        for (spec, value) in SETTINGS.iter().zip([
+        // Any text is a request to resynchronize.
+        let checked = SETTINGS.iter().filter(|spec| !spec.key.starts_with(resync::SETTING));
+        for (spec, value) in checked.zip([
             "skip",
             "lenient",
             "latency",

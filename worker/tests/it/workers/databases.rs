@@ -283,11 +283,14 @@ fn mistakes_are_found_without_a_server() {
     let site = Site::new();
     let login = "'hostname' = '127.0.0.1', 'username' = 'u'";
     let check = |statement: &str| {
-        let catalogs = format!("CREATE CATALOG my WITH ('type' = 'mysql', {login}); CREATE CATALOG pg WITH ('type' = 'postgres', {login});");
+        let catalogs =
+            format!("CREATE CATALOG my WITH ('type' = 'mysql', {login}); CREATE CATALOG pg WITH ('type' = 'postgres', {login});");
         site.write_sql("job", &format!("{LAKES} {catalogs} CREATE DATABASE {statement};"));
         command(&site, &["check", "job.sql"])
     };
-    let valid = check("IF NOT EXISTS ice.a AS DATABASE pg.b INCLUDING TABLE 'c.*' EXCLUDING TABLE 'cd' /*+ OPTIONS('slot.name' = 's') */");
+    let valid = check(
+        "IF NOT EXISTS ice.a AS DATABASE pg.b INCLUDING TABLE 'c.*' EXCLUDING TABLE 'cd' /*+ OPTIONS('slot.name' = 's') */",
+    );
     assert_eq!(valid.exit, 0, "{}", valid.notes);
     for (statement, message) in [
         ("ice.a AS DATABASE pg.b INCLUDING ALL TABLES", "'slot.name' is missing"),

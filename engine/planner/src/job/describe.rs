@@ -3,15 +3,15 @@
 use sqlparser::ast::ObjectName;
 use sqlparser::parser::{Parser, ParserError};
 
-use super::namespaces::Namespaces;
+use super::planner::Planner;
 use crate::connect::{ListedTable, Options};
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::infer::{self, FoundTable};
-use crate::job::planner::Planner;
 use crate::normalize;
 use crate::parse::dialect::TideraceDialect;
 use crate::parse::script::expect_end;
 use crate::parse::statement::catalog::{CatalogStatement, ICEBERG};
+use crate::qualify::namespaces::Namespaces;
 use crate::settings::s3;
 
 impl Planner {
