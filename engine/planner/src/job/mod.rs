@@ -6,6 +6,7 @@ pub(crate) mod limit_reached;
 pub(crate) mod planner;
 pub(crate) mod results;
 mod resume;
+mod sink_result;
 mod sizes;
 pub(crate) mod statements;
 #[cfg(test)]

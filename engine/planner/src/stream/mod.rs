@@ -19,7 +19,6 @@ pub(crate) mod properties;
 pub(crate) mod rank;
 pub(crate) mod row_identity;
 pub(crate) mod row_times;
-mod sink_result;
 pub(crate) mod sql_text;
 pub(crate) mod temporal_filter;
 pub(crate) mod time_join;

@@ -2,14 +2,14 @@
 
 use std::collections::HashSet;
 
-use super::op::{GroupOp, StreamOp};
-use super::plan::{Edge, StateBound, StreamNode};
+use super::JobPlan;
 use crate::ids::{CoreId, NodeId};
-use crate::job::JobPlan;
 use crate::operators::PORT_MAIN;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
 use crate::operators::chain::Step;
 use crate::runtime::graph::Role;
+use crate::stream::op::{GroupOp, StreamOp};
+use crate::stream::plan::{Edge, StateBound, StreamNode};
 use crate::tree::Walk;
 
 /// Each method takes the index of a sink node. An obstacle is a clause that can follow "because".
