@@ -150,6 +150,7 @@ pub struct Session {
     run: JobRun,
     login: Arc<Login>,
     limits: Limits,
+    plan: Arc<WritePlan>,
     key_schema: KeySchema,
     /// A topic of updates, and how many of its partitions have keys.
     key_partitions: OnceLock<(String, i32)>,
@@ -240,6 +241,7 @@ impl KafkaSink {
             run: run.clone(),
             limits: at_start(run, || Limits::fetch(&login, run, &self.topic))?,
             login,
+            plan: self.plan.clone(),
             key_schema: KeySchema::load(run, &self.topic)?,
             key_partitions: OnceLock::new(),
             deliveries: Arc::default(),

@@ -15,8 +15,9 @@ use super::Session;
 use super::committer::Address;
 use super::known_topic::identify;
 use super::sender::Sender;
-use super::stale_keys::{Entries, State};
+use super::stale_keys::{Entries, OTHER_SPELLING, State};
 use super::witness::{Ends, Isolation, Witness};
+use super::writer::KeySpeller;
 use crate::client::{Client, REQUEST, RETRY};
 use crate::error::{Code, Diagnostic, Result};
 use crate::{internal, lock};
@@ -174,7 +175,21 @@ impl Resync {
         if unread > 0 {
             return Err(Diagnostic::new(Code::SinkUnavailable, format!("records of topic '{topic}' expired while it was read")));
         }
-        entries.stale(topic, partitions)
+        let mut stale = entries.stale(topic, partitions)?;
+        if let Some(mut speller) = KeySpeller::new(&self.session)? {
+            let mut has_other_spellings = false;
+            stale.read(|key, _, _| {
+                if let Some(own) = speller.own_spelling(key, &self.session)?.filter(|own| *own != key) {
+                    entries.push(own, OTHER_SPELLING, State::Stale)?;
+                    has_other_spellings = true;
+                }
+                Ok(true)
+            })?;
+            if has_other_spellings {
+                entries.stale(topic, partitions)?;
+            }
+        }
+        Ok(stale)
     }
 }
 

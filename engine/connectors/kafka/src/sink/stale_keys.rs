@@ -14,6 +14,8 @@ const KEYS_BYTES_MAX: usize = 64 << 20;
 const PARTS: u64 = 16;
 /// The memory of a key besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 128;
+/// In place of a partition: the topic has other bytes that decode to this key. Readers would take their tombstone for its delete.
+pub const OTHER_SPELLING: i32 = -1;
 
 /// What a record says of its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +45,7 @@ impl Entries {
         written.map_err(|error| failed(&self.folder, &error))
     }
 
-    /// Passes the entries in order to `goes_on`, and returns false as soon as that does.
+    /// Passes the entries in order to `goes_on`, and returns false as soon as that does. If it returns true, more may be pushed.
     pub fn read(&mut self, mut goes_on: impl FnMut(&[u8], i32, State) -> Result<bool>) -> Result<bool> {
         let failed = |error| failed(&self.folder, &error);
         self.file.rewind().map_err(failed)?;
@@ -61,16 +63,18 @@ impl Entries {
     }
 
     /// Those that are stale, and the last of their key and partition. The sink spreads its keys over `partitions`.
-    pub fn stale(self, topic: &str, partitions: i32) -> Result<Self> {
+    pub fn stale(&mut self, topic: &str, partitions: i32) -> Result<Self> {
         let mut stale = Self::new(&self.folder)?;
         self.reduce(KEYS_BYTES_MAX, &mut |key, states| {
             for (at, _) in states.iter().filter(|(_, state)| *state == State::Stale) {
                 // A reader may see two partitions in any order, so neither a tombstone nor the old value would be right.
                 let own = ffi::partition_of_key(key, partitions);
                 if states.contains(&(own, State::Live)) {
-                    let message = format!(
-                        "cannot resynchronize topic '{topic}': partition {at} has a key that the job writes to partition {own}"
-                    );
+                    let why = match *at {
+                        OTHER_SPELLING => "it has one of the job's keys in another spelling or schema".to_owned(),
+                        _ => format!("partition {at} has a key that the job writes to partition {own}"),
+                    };
+                    let message = format!("cannot resynchronize topic '{topic}': {why}");
                     return Err(Diagnostic::new(Code::CommitMismatch, message)
                         .hint("delete the topic and create it again, then ask again with `tiderace resync`"));
                 }
@@ -82,7 +86,7 @@ impl Entries {
     }
 
     /// Calls `each` once for each key, with its last state in each partition.
-    fn reduce(mut self, bytes_max: usize, each: &mut dyn FnMut(&[u8], &[(i32, State)]) -> Result<()>) -> Result<()> {
+    fn reduce(&mut self, bytes_max: usize, each: &mut dyn FnMut(&[u8], &[(i32, State)]) -> Result<()>) -> Result<()> {
         let (mut keys, mut bytes) = (HashMap::<Box<[u8]>, Vec<(i32, State)>>::new(), 0);
         let fits = self.read(|key, partition, state| {
             if let Some(states) = keys.get_mut(key) {
@@ -100,8 +104,7 @@ impl Entries {
         drop(keys);
         let (mut parts, hasher) = ((0..PARTS).map(|_| Self::new(&self.folder)).collect::<Result<Vec<_>>>()?, RandomState::new());
         self.read(|key, at, state| parts[(hasher.hash_one(key) % PARTS) as usize].push(key, at, state).map(|()| true))?;
-        drop(self);
-        parts.into_iter().try_for_each(|part| part.reduce(bytes_max, each))
+        parts.into_iter().try_for_each(|mut part| part.reduce(bytes_max, each))
     }
 }
 

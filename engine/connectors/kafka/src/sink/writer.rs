@@ -22,7 +22,7 @@ use crate::client::RETRY;
 use crate::connect::outbox::OutboxWriter;
 use crate::connect::{Changes, Options, Rejected, RowKind, SinkWriter, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
-use crate::format::records::{Encoders, RecordEncoder, RecordTable, Records};
+use crate::format::records::{Decoders, Encoders, RecordDecoder, RecordEncoder, RecordTable, Records};
 use crate::layout::{Layout, Part, header_entry, wrong_metadata};
 use crate::options::{self, Kind};
 use crate::{ffi, frame, internal};
@@ -49,6 +49,8 @@ pub struct WritePlan {
     topic: String,
     kind: Kind,
     key: Option<PartPlan>,
+    /// For upserts, if their format can read what it writes.
+    key_decoders: Option<Decoders>,
     /// The primary key of a changelog whose records have no key. It only chooses the partition.
     partition_key: Option<PartPlan>,
     value: PartPlan,
@@ -93,6 +95,21 @@ impl WritePlan {
             encoders.map(|encoders| PartPlan { columns, schema, encoders })
         };
         let key = layout.key.as_ref().map(|key| part(key, true)).transpose()?;
+        let key_decoders = layout.key.as_ref().filter(|_| kind == Kind::Upsert).and_then(|key| {
+            let (schema, declared) = (key.schema(&key.columns), key.schema(&key.columns));
+            // A copy, so that options which only readers take don't count as used.
+            let decoders = table.options.clone().below(key.options_prefix, |options| {
+                (key.format.decoders)(&RecordTable {
+                    schema,
+                    declared,
+                    metadata: Vec::new(),
+                    is_key: true,
+                    topic: Some(topic),
+                    options,
+                })
+            });
+            decoders.ok()
+        });
         let (partitioner, buffer) = match kind {
             Kind::Plain => (partitioner(table.options, key.is_some())?, None),
             Kind::Upsert => (Partitioner::ByKey, buffer(table.options)?),
@@ -104,6 +121,7 @@ impl WritePlan {
             topic: topic.to_owned(),
             kind,
             key,
+            key_decoders,
             partition_key,
             value: part(&layout.value, false)?,
             time,
@@ -169,10 +187,7 @@ impl PartWriter {
 
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, session: &Session) -> Result<()> {
         while let Some(what) = self.encoder.waits_for()? {
-            session.note_wait(Some(what));
-            session.check_abort()?;
-            std::thread::sleep(RETRY);
-            session.note_wait(None);
+            pause_for(what, session)?;
         }
         let columns: Vec<ArrayRef> = self.plan.columns.iter().map(|at| rows.column(*at).clone()).collect();
         let fields = self
@@ -187,6 +202,37 @@ impl PartWriter {
         let own = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options).map_err(internal)?;
         self.records.clear();
         self.encoder.encode(&own, kinds, &mut self.records)
+    }
+}
+
+fn pause_for(what: String, session: &Session) -> Result<()> {
+    session.note_wait(Some(what));
+    session.check_abort()?;
+    std::thread::sleep(RETRY);
+    session.note_wait(None);
+    Ok(())
+}
+
+/// Encodes the keys of other producers as this sink would.
+pub struct KeySpeller(Box<dyn RecordDecoder>, PartWriter);
+
+impl KeySpeller {
+    pub fn new(session: &Session) -> Result<Option<Self>> {
+        let Some((key, decoders)) = session.plan.key.as_ref().zip(session.plan.key_decoders.as_ref()) else { return Ok(None) };
+        let mut keys = PartWriter::new(&PartPlan { columns: (0..key.columns.len()).collect(), ..key.clone() })?;
+        session.key_schema.earlier.into_iter().for_each(|id| keys.encoder.prefer_schema(id));
+        Ok(Some(Self(decoders()?, keys)))
+    }
+
+    /// `None` if it is no key of the table.
+    pub fn own_spelling(&mut self, key: &[u8], session: &Session) -> Result<Option<&[u8]>> {
+        let Self(decoder, keys) = self;
+        while let Some(what) = decoder.waits_for(key)? {
+            pause_for(what, session)?;
+        }
+        decoder.push(0, key);
+        keys.encode(&decoder.finish()?.rows, None, session)?;
+        Ok(keys.records.get(0))
     }
 }
 

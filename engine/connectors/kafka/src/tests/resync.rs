@@ -111,6 +111,17 @@ fn keys_keep_their_partitions_and_one_that_is_in_two_is_refused() {
 }
 
 #[test]
+fn another_spelling_of_a_key_gets_a_tombstone_only_if_the_key_is_gone() {
+    let (job, spaced) = (Counting::new("spelled", 1, &[]), |k| key(k).replace(':', ": "));
+    SHARED.send(job.name, [(0, spaced(9), row(9, 0)), (0, "no JSON".to_owned(), row(8, 0))]);
+    job.count(job.job(1), 1, 2);
+    SHARED.send(job.name, [(0, spaced(2), row(2, 0))]);
+    let error = run(job.job(2)).unwrap_err();
+    assert!(error.code == Code::CommitMismatch && error.message.contains("in another spelling"), "{error}");
+    assert_eq!(tombstones(job.name, 1), ["no JSON".to_owned(), spaced(9)]);
+}
+
+#[test]
 fn a_sink_without_transactions_is_refused() {
     let job = Counting::new("unfenced", 1, &["'sink.fencing' = 'false'"]);
     let error = run(job.job(1)).unwrap_err();
