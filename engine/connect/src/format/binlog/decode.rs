@@ -114,6 +114,22 @@ impl BinlogLines {
         if is_partial { flaw(Code::PartialRow, format!("'data' lacks columns of the row: {FULL_IMAGE}")) } else { Ok(()) }
     }
 
+    /// Refuses a row that may lack its NULLs: its update would not tell that a value was NULL before.
+    fn check_nulls(&mut self, row: &str) -> Decode<()> {
+        let mut names = Texts::new();
+        each_member(row, &mut self.scratch, |name, _| names.push(name))?;
+        for (at, column) in self.reader.columns().iter().map(|column| column.field.name()).enumerate() {
+            // Fields are usually in the order of the columns.
+            let mut names = names.iter().cycle().skip(at).take(names.len()).map(|name| unquoted(name));
+            if !names.any(|name| name.chars().flat_map(char::to_lowercase).eq(column.chars().flat_map(char::to_lowercase))) {
+                let remedy =
+                    "run Maxwell with output_nulls = true; if it has that, set 'maxwell-json.fail-on-missing-field' = 'false'";
+                return flaw(Code::PartialRow, format!("'data' lacks the field '{column}': {remedy}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the row as it was before an update.
     fn read_old_row(&mut self, new: &str, old: &str) -> Decode<()> {
         let (row, mut changed) = (&mut self.old_row, Texts::new());
@@ -140,8 +156,8 @@ impl LineDecoder for BinlogLines {
         if text.trim() == "null" {
             return Ok(());
         }
-        let names = ["type", "data", "old", "database", "table", "isDdl", "sql", "pkNames", "mysqlType"];
-        let [kind, data, old, database, table, is_ddl, sql, key, types] = members(text, names, &mut self.scratch)?;
+        let names = ["type", "data", "old", "database", "table", "isDdl", "sql", "pkNames", "mysqlType", "ts"];
+        let [kind, data, old, database, table, is_ddl, sql, key, types, time] = members(text, names, &mut self.scratch)?;
         let Some(kind) = kind.map(unquoted) else { return flaw(Code::BadRecord, "the record has no 'type'") };
         let included = [is_included(self.format.database.as_ref(), database), is_included(self.format.table.as_ref(), table)];
         if included.contains(&Some(false)) {
@@ -163,6 +179,10 @@ impl LineDecoder for BinlogLines {
         }
         if let Some((row, key)) = rows.first().zip(key).filter(|_| change != Change::Insert) {
             self.check_image(change, row, key)?;
+        }
+        // Sinks write no time, and keep the NULLs of `old`.
+        if self.format.requires_nulls && !self.is_upsert && time.is_some() {
+            rows.iter().try_for_each(|row| self.check_nulls(row))?;
         }
         for (at, row) in rows.iter().enumerate() {
             if let Some(old) = old.get(at) {

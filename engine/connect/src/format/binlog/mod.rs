@@ -60,6 +60,8 @@ enum Producer {
 pub(super) struct BinlogFormat {
     producer: Producer,
     pub json: JsonOptions,
+    /// Whether a missing field is taken for Maxwell's `output_nulls = false`.
+    requires_nulls: bool,
     database: Option<Regex>,
     table: Option<Regex>,
 }
@@ -77,6 +79,7 @@ impl BinlogFormat {
         Ok(Some(Self {
             producer,
             json: JsonOptions::read(options, name)?,
+            requires_nulls: producer == Producer::Maxwell && !options.contains(&format!("{name}.fail-on-missing-field")),
             database: include("database")?,
             table: include("table")?,
         }))

@@ -121,6 +121,18 @@ fn what_would_leave_wrong_rows_is_refused() {
 }
 
 #[test]
+fn maxwell_must_send_its_nulls() {
+    let whole = [r#"{"type":"insert","ts":1,"data":{"Size":5,"id":1,"city":null}}"#];
+    assert_eq!(rows(&decode(&named(MAXWELL), &places(), &[], &whole)), ["+1 1 NULL 5"]);
+    let sparse = [r#"{"type":"insert","ts":1,"data":{"id":1,"size":5}}"#];
+    assert!(
+        decode(&named(MAXWELL), &places(), &[], &sparse).rejected[0].message.contains("'city': run Maxwell with output_nulls")
+    );
+    let lenient = named(MAXWELL).with("maxwell-json.fail-on-missing-field", "false");
+    assert_eq!(rows(&decode(&lenient, &places(), &[], &sparse)), ["+1 1 NULL 5"]);
+}
+
+#[test]
 fn other_tables_are_skipped_before_their_rows_are_read() {
     let options = named(CANAL).with("canal-json.database.include", "shop").with("canal-json.table.include", r"a|t_\d+");
     let read = |line| decode(&options, &places(), &[], &[line]);
