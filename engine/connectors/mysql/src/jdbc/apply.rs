@@ -11,6 +11,7 @@ use tiderace_connect::connect::outbox::Outbox;
 use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
 use super::target::{Target, refusal};
 use super::url::TableName;
+use super::values::has_key;
 use crate::client::{Attempt, Connection, Fault};
 
 /// With many more, the server stops using the index.
@@ -126,6 +127,22 @@ impl Table {
         Ok(false)
     }
 
+    /// Rows that refer to a key also match its new spelling, so the delete of the old one must not reach them.
+    fn remove_old_spellings(&mut self, connection: &mut Connection) -> Attempt<bool> {
+        if !self.layout.is_referenced || !self.layout.merges_keys() || self.waiting.iter().all(|change| change.is_delete) {
+            return Ok(false);
+        }
+        let (deletes, upserts): (Vec<_>, Vec<_>) = self.waiting.iter().cloned().partition(|change| change.is_delete);
+        connection.execute("SET foreign_key_checks = 0")?;
+        for upserts in upserts.chunks(DELETES_MAX) {
+            let is_taken = has_key(self.layout.key_columns(), self.layout.key_columns(), upserts.iter().map(Change::key));
+            for deletes in deletes.chunks(DELETES_MAX) {
+                connection.execute(&format!("{} AND {is_taken}", self.layout.delete(deletes)))?;
+            }
+        }
+        connection.execute("SET foreign_key_checks = 1").map(|()| false)
+    }
+
     fn can_replace(&self) -> bool {
         self.layout.has_all_columns && !self.layout.key.is_empty() && self.waiting.iter().any(|change| !change.is_delete)
     }
@@ -146,15 +163,19 @@ impl Table {
     }
 
     fn refusal(&self, fault: Fault) -> Fault {
+        let mut remedy = "alter the table so that it accepts the row";
         let why = match fault {
+            _ if fault.has_number(&[OTHER_KEY]) && self.layout.merges_keys() => {
+                remedy = "give the key's columns the collation utf8mb4_0900_bin, or change that index";
+                "the row of another key has a key that the collation takes for the same, as 'a' and 'A', or its value in a unique index"
+                    .to_owned()
+            }
             _ if fault.has_number(&[OTHER_KEY]) => "the row of another key has its value in a unique index".to_owned(),
             Fault::Refused(why) => without_value(&why),
             other => return other,
         };
         let error = Diagnostic::new(Code::DatabaseRefused, format!("table {} has refused a row: {why}", self.layout.table));
-        error
-            .hint("alter the table so that it accepts the row; or to lose such rows, set 'on_error' = 'skip' for the sink")
-            .into()
+        error.hint(format!("{remedy}; or to lose such rows, set 'on_error' = 'skip' for the sink")).into()
     }
 }
 
@@ -205,14 +226,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Deletes the rows whose keys the pieces leave no row for. Call it before they are added.
-    pub fn delete_others(
-        &mut self,
-        sink: usize,
-        skips_rows: bool,
-        target: &Target,
-        outbox: &Outbox,
-        pieces: &[String],
-    ) -> Attempt<()> {
+    pub fn delete_others(&mut self, sink: usize, target: &Target, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
         let (table, mut keys) = (&target.name, target.key_layout());
         keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
         let (name, columns, is_referenced) =
@@ -229,8 +243,17 @@ impl<'a> Changes<'a> {
             ),
             other => other,
         })?;
-        Changes::new(self.connection)?.read(sink, skips_rows, outbox, pieces, Some(&keys))?;
+        // The table itself refuses the keys that are skipped here.
+        let mut kept = Changes::new(self.connection)?;
+        kept.read(sink, true, outbox, pieces, Some(&keys))?;
+        kept.settle()?;
         let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
+        for column in keys.merging_columns() {
+            self.connection.execute(&format!(
+                "UPDATE {table} AS target JOIN {name} kept ON {is_kept} SET target.{column} = kept.{column} \
+                 WHERE CAST(target.{column} AS BINARY) <> CAST(kept.{column} AS BINARY)"
+            ))?;
+        }
         let sweep = (format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})"), name);
         if is_referenced {
             self.sweeps.push(sweep);
@@ -269,6 +292,7 @@ impl<'a> Changes<'a> {
     }
 
     fn settle(&mut self) -> Attempt<()> {
+        self.each(Table::remove_old_spellings)?;
         for round in 1.. {
             let has_moved = self.each(|table, connection| table.retry(connection, false))? || {
                 self.each(Table::detach)?;

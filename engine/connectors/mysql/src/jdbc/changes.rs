@@ -26,21 +26,33 @@ pub struct Layout {
     /// Those of the key come first.
     pub columns: Vec<String>,
     /// For each column of the key, an expression that tells the job's values apart. When a key changes only its spelling, the job
-    /// deletes one and inserts the other, in any order. So an upsert stores its spelling, and a delete applies only to its own.
+    /// deletes one and inserts the other, in any order. So an upsert waits for that delete, which applies only to its own spelling.
     pub key: Vec<String>,
     pub has_all_columns: bool,
     /// Whether a foreign key refers to the table.
     pub is_referenced: bool,
+    /// Whether an upsert takes over a row whose key has another spelling.
+    #[serde(skip)]
+    pub ignores_spelling: bool,
 }
 
 impl Layout {
+    pub fn key_columns(&self) -> &[String] {
+        &self.columns[..self.key.len()]
+    }
+
+    /// The key's columns whose collation takes different texts for equal.
+    pub fn merging_columns(&self) -> impl Iterator<Item = &String> {
+        self.columns.iter().zip(&self.key).filter(|(name, spelled)| name != spelled).map(|(name, _)| name)
+    }
+
+    pub fn merges_keys(&self) -> bool {
+        self.key_columns() != self.key
+    }
+
     /// Deletes the keys of the changes.
     pub fn delete(&self, changes: &[Change<'_>]) -> String {
-        format!(
-            "DELETE FROM {} WHERE {}",
-            self.table,
-            has_key(&self.columns[..self.key.len()], &self.key, changes.iter().map(Change::key))
-        )
+        format!("DELETE FROM {} WHERE {}", self.table, has_key(self.key_columns(), &self.key, changes.iter().map(Change::key)))
     }
 
     /// Inserts the rows, or updates those of their keys.
@@ -49,7 +61,9 @@ impl Layout {
         let insert = format!("INSERT INTO {} ({}) VALUES ({rows})", self.table, self.columns.join(", "));
         let ([first, others @ ..], 1..) = (&self.columns[..], self.key.len()) else { return insert };
         // The clause applies to a duplicate in any unique index. If that is another key's row, the sum overflows.
-        let is_same = Vec::from_iter(self.columns[..self.key.len()].iter().map(|name| format!("{name} <=> VALUES({name})")));
+        let mut is_same = Vec::from_iter(self.key_columns().iter().map(|name| format!("{name} <=> VALUES({name})")));
+        let spelled = self.merging_columns().filter(|_| !self.ignores_spelling);
+        is_same.extend(spelled.map(|name| format!("CAST({name} AS BINARY) <=> CAST(VALUES({name}) AS BINARY)")));
         let guarded = format!("{first} = IF(~0 + (NOT ({})), VALUES({first}), NULL)", is_same.join(" AND "));
         let updates = Vec::from_iter([guarded].into_iter().chain(others.iter().map(|name| format!("{name} = VALUES({name})"))));
         format!("{insert} ON DUPLICATE KEY UPDATE {}", updates.join(", "))
@@ -108,6 +122,10 @@ impl Batch {
 
     pub fn rows(&self) -> u64 {
         self.changes.len() as u64
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.values.len()
     }
 
     pub fn is_full(&self) -> bool {

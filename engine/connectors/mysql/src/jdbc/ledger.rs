@@ -407,7 +407,7 @@ impl Ledger {
             let mut changes = Changes::new(connection)?;
             for (at, Load { ledger, published, pieces, .. }, _) in &new {
                 if SinkCapabilities::is_replacement(pieces) {
-                    changes.delete_others(*at, ledger.settings.skips_rows, &ledger.target, &published.outbox, pieces)?;
+                    changes.delete_others(*at, &ledger.target, &published.outbox, pieces)?;
                 }
                 changes.add_pieces(*at, ledger.settings.skips_rows, &published.outbox, pieces)?;
             }

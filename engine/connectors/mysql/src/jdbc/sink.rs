@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Diagnostic, Result};
@@ -27,6 +27,10 @@ use super::values::{Printer, print_row};
 use crate::catalog::Column;
 
 const COMMIT_TABLE: &str = "sink.commit-table";
+/// At least once, a key's old and new spelling share a transaction if their epoch is no larger than this.
+const EPOCH_BYTES_MAX: usize = 64 << 20;
+/// Within this time after a restart, the runtime has undone what the last run wrote after its checkpoint.
+const UNDO_TIME_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct Settings {
@@ -90,6 +94,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
 #[derive(Clone, Default)]
 struct Run {
     is_exactly_once: bool,
+    is_restart: bool,
     /// `None` on workers that don't write.
     ledger: Option<Arc<Ledger>>,
 }
@@ -144,10 +149,10 @@ impl PlannedSink for Sink {
             tracing::warn!(
                 sink = settings.name,
                 hint = "if the job may have such keys, alter the column to the collation utf8mb4_0900_bin",
-                "the collation {collation} of the key's column '{name}' may take different keys, such as 'a' and 'A', for one row"
+                "the collation {collation} of the key's column '{name}' may take different keys, such as 'a' and 'A', for one; the sink then refuses the second"
             );
         }
-        *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), ledger };
+        *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), is_restart: false, ledger };
         Ok(())
     }
 
@@ -170,7 +175,9 @@ impl PlannedSink for Sink {
 
     fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let Some(ledger) = self.ledger() else { return Ok(Box::new(Idle)) };
-        let (layout, columns) = ledger.target.select(&schema);
+        let (mut layout, columns) = ledger.target.select(&schema);
+        // A replay may meet a later spelling of its keys.
+        layout.ignores_spelling = ledger.published.is_none() && lock(&self.run).is_restart;
         Ok(Box::new(Writer {
             settings: self.settings.clone(),
             outbox: ledger.published.as_ref().map(|published| published.outbox.writer()),
@@ -180,14 +187,17 @@ impl PlannedSink for Sink {
             has_layout: false,
             values: String::new(),
             batch: Batch::default(),
+            opened: Instant::now(),
             flushed: Instant::now(),
         }))
     }
 }
 
 impl TwoPhaseCommit for Sink {
-    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
-        Ok(lock(&self.run).is_exactly_once)
+    fn begin_checkpoints(&self, _job: &str, number: u64) -> Result<bool> {
+        let mut run = lock(&self.run);
+        run.is_restart = number > 1;
+        Ok(run.is_exactly_once)
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
@@ -255,10 +265,15 @@ struct Writer {
     has_layout: bool,
     values: String,
     batch: Batch,
+    opened: Instant,
     flushed: Instant,
 }
 
 impl Writer {
+    fn is_full(&self) -> bool {
+        self.batch.is_full() || self.batch.rows() >= self.settings.delivery.flush_rows
+    }
+
     fn flush(&mut self) -> Result<()> {
         if self.batch.rows() > 0 {
             self.flushed = Instant::now();
@@ -293,11 +308,16 @@ impl SinkWriter for Writer {
             }
             self.has_layout = true;
         }
-        if self.batch.is_full() || self.batch.rows() >= self.settings.delivery.flush_rows { self.flush() } else { Ok(()) }
+        let is_due = if self.layout.merges_keys() { self.batch.bytes() >= EPOCH_BYTES_MAX } else { self.is_full() };
+        if is_due { self.flush() } else { Ok(()) }
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
-        if self.flushed.elapsed() >= self.settings.delivery.flush_interval { self.flush() } else { Ok(()) }
+        if self.is_full() || self.flushed.elapsed() >= self.settings.delivery.flush_interval {
+            self.flush()?;
+            self.layout.ignores_spelling &= self.opened.elapsed() < UNDO_TIME_MAX;
+        }
+        Ok(())
     }
 
     fn prepare(&mut self) -> Result<Vec<String>> {

@@ -227,6 +227,38 @@ fn unique_indexes_collations_and_foreign_keys_leave_each_key_its_own_row() {
 }
 
 #[test]
+fn keys_that_a_collation_would_merge_are_refused() {
+    let Some(server) = start() else { return };
+    shop(&server, &format!("{KEYED}; GRANT CREATE TEMPORARY TABLES ON shop.* TO writer"));
+    shop(&server, "CREATE TABLE child LIKE t; ALTER TABLE child ADD FOREIGN KEY (v) REFERENCES t (k) ON DELETE CASCADE");
+    let begin = |version| Sink::begin(server.port, &run(&server, "job", version), "").unwrap();
+    let sink = begin(0);
+    sink.commit(1, "a=1").unwrap();
+    shop(&server, "INSERT INTO child VALUES ('x', 'a')");
+    sink.commit(2, "A=2 a").unwrap();
+    assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["A=2", "x=a"]);
+    drop(sink);
+    for changes in ["a=3", "e=1 é=2"] {
+        let hint = assert_error(begin(2).commit(3, changes), Code::DatabaseRefused, "the collation takes for the same");
+        assert!(hint.contains("utf8mb4_0900_bin"), "{hint}");
+    }
+    let replace = |changes| {
+        let sink = Sink::begin(server.port, &run(&server, "job", 2).with_resync(true), "")?;
+        sink.publish(3, &[sink.prepare(changes)?, vec![SinkCapabilities::REPLACE_ROWS.to_owned()]].concat())
+    };
+    assert_error(replace("a=4 A=5"), Code::DatabaseRefused, "the collation takes for the same");
+    replace("a=4").unwrap();
+    assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["a=4", "x=a"]);
+
+    let buffered = Sink::begin(server.port, &run(&server, "other", 0), BUFFERED).unwrap();
+    buffered.prepare("A=6 a").unwrap();
+    assert_error(buffered.prepare("a=7"), Code::DatabaseRefused, "the collation takes for the same");
+    buffered.0.capabilities().two_phase_commit.unwrap().begin_checkpoints("other", 2).unwrap();
+    buffered.prepare("a=4").unwrap();
+    assert_eq!(rows(&server, "t"), "a=4", "a replay goes back to the earlier spelling");
+}
+
+#[test]
 fn a_resync_replaces_the_rows_of_a_database_that_has_lost_its_commits() {
     let Some(server) = start() else { return };
     shop(
