@@ -101,7 +101,7 @@ impl Sorter {
     }
 
     fn spill(&mut self) -> Result<()> {
-        self.records.sort_unstable();
+        sort(&mut self.records);
         self.runs.push(self.spool.len..self.spool.len + self.records.len() as u64);
         self.records.drain(..).try_for_each(|record| self.spool.push(record))
     }
@@ -109,7 +109,7 @@ impl Sorter {
     /// Passes all records to `each` in ascending order, and empties the sorter.
     pub fn drain(&mut self, mut each: impl FnMut(Record) -> Result<()>) -> Result<()> {
         if self.runs.is_empty() {
-            self.records.sort_unstable();
+            sort(&mut self.records);
             return std::mem::take(&mut self.records).into_iter().try_for_each(each);
         }
         self.spill()?;
@@ -127,6 +127,15 @@ impl Sorter {
             heads.extend(runs[at].take()?.map(|record| Reverse((record, at))));
         }
         Ok(())
+    }
+}
+
+/// Few records share their first two numbers, which are compared without a branch.
+fn sort(records: &mut [Record]) {
+    let prefix = |record: &Record| u128::from(record[0]) << 64 | u128::from(record[1]);
+    records.sort_unstable_by_key(prefix);
+    for group in records.chunk_by_mut(|one, next| prefix(one) == prefix(next)) {
+        group.sort_unstable_by_key(|record| u128::from(record[2]) << 64 | u128::from(record[3]));
     }
 }
 
