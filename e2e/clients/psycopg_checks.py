@@ -205,6 +205,12 @@ class Checks(unittest.TestCase):
             self.ours.cancel()
             copy.read_row()
 
+    def test_a_subscription_takes_parameters(self):
+        self.ours.autocommit = False
+        with self.ours.cursor("c") as cursor:
+            cursor.execute("SUBSCRIBE items WHERE id = ANY(%s) AND name <> %s", [[5, 7, 9], "item 7"])
+            self.assertEqual([cursor.fetchone()[2] for _ in range(2)], [5, 9])
+
     def test_an_error_points_at_its_place(self):
         sql = "SELECT 'é';\nSELECT 'é', missing FROM items"
         with self.assertRaises(errors.UndefinedColumn) as caught:

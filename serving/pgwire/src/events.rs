@@ -26,7 +26,8 @@ use crate::error::{Error, Result};
 use crate::limits::WRITE_TIMEOUT;
 use crate::server::Server;
 use crate::sql::command::{Name, Subscribe};
-use crate::subscribe::{self, Changes};
+use crate::sql::parser::parse_filter;
+use crate::subscribe::Changes;
 use crate::wire::slow_reader;
 
 /// Keeps proxies from closing a quiet stream.
@@ -41,6 +42,8 @@ struct Options {
     snapshot: Option<bool>,
     read: Option<String>,
     after: Option<String>,
+    #[serde(rename = "where")]
+    condition: Option<String>,
 }
 
 impl Server {
@@ -71,13 +74,13 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
     if options.after.is_some() && (options.snapshot == Some(true) || options.read.as_deref() == Some("latest")) {
         return Err(Error::new(Code::BadRequest, "'after' cannot be combined with snapshot=true or read=latest"));
     }
-    let (reader, slot) = server.admit(login)?;
-    let mut catalog = reader.catalog;
-    options.read.iter().try_for_each(|read| catalog.settings.set("tiderace.read", read, false))?;
+    let (mut reader, slot) = server.admit(login)?;
+    options.read.iter().try_for_each(|read| reader.catalog.settings.set("tiderace.read", read, false))?;
     let last_id = request.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let (view, has_snapshot) = (Name { text: view, is_quoted: false }, options.snapshot.unwrap_or(true));
-    let subscribe = Subscribe { view, has_snapshot, has_progress: true, after: last_id.or(options.after) };
-    let subscription = subscribe::start(&catalog, &subscribe).await?;
+    let filter = options.condition.map(|condition| parse_filter(&reader.catalog.view(&view)?.name, &condition)).transpose()?;
+    let subscribe = Subscribe { view, filter, has_snapshot, has_progress: true, after: last_id.or(options.after) };
+    let (subscription, catalog) = (reader.subscribe(&subscribe, None).await?, reader.catalog);
     let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     // A task, as the body isn't polled while the client doesn't read.
     tokio::spawn(async move {

@@ -20,8 +20,8 @@ use crate::error::{Error, Result};
 use crate::job::run_ended;
 use crate::lease::Lease;
 use crate::limits::COLUMNS_MAX;
-use crate::sql::command::{Query, Source};
-use crate::subscribe;
+use crate::sql::command::{Query, Source, Subscribe};
+use crate::subscribe::{self, Changes};
 use crate::values::parameters::needs_more_digits;
 use crate::values::rows::{Column, Columns};
 
@@ -45,6 +45,9 @@ pub(crate) struct Description {
     plan: Option<(Plan, OwnedSemaphorePermit)>,
 }
 
+/// The description of a prepared statement, and the values of its parameters.
+type Prepared<'a> = Option<(&'a Description, Vec<ScalarValue>)>;
+
 struct Plan {
     statement: Statement,
     /// `None` if it contains catalog rows or settings, which go stale.
@@ -63,7 +66,11 @@ impl Reader {
             Source::Show(name) => show::show(&self.catalog, name)?.schema(),
             Source::Columns(name) => show::columns(&self.catalog, name)?.schema(),
         };
-        Ok(Description { columns: Column::all(&schema), ..Description::default() })
+        let of_filter = match source {
+            Source::Subscribe(Subscribe { filter: Some(query), .. }) => self.describe_query(query, declared).await?,
+            _ => Description::default(),
+        };
+        Ok(Description { columns: Column::all(&schema), ..of_filter })
     }
 
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
@@ -89,22 +96,22 @@ impl Reader {
         Ok(types.collect())
     }
 
-    /// Opens a statement. A prepared one comes with its description and the values of its parameters.
-    pub async fn open(&mut self, source: &Source, prepared: Option<(&Description, Vec<ScalarValue>)>) -> Result<Cursor> {
+    pub async fn open(&mut self, source: &Source, prepared: Prepared<'_>) -> Result<Cursor> {
         if self.catalog.run.ended.is_cancelled() {
             return Err(run_ended());
         }
         match source {
-            Source::Query(query) => match prepared {
-                Some((description, values)) => self.open_prepared(query, description, values).await,
-                None => self.open_query(query).await,
-            },
+            Source::Query(query) => {
+                let described = prepared.as_ref().map(|(description, _)| description.columns.clone());
+                let (statement, values) = self.bind(query, prepared).await?;
+                self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await
+            }
             Source::Subscribe(_) if self.pinned.is_some() => {
                 Err(Error::unsupported("SUBSCRIBE after a query in a REPEATABLE READ transaction")
                     .hint("it would not start at the transaction's snapshot; SUBSCRIBE sends a snapshot of its own"))
             }
             Source::Subscribe(request) => {
-                let subscription = subscribe::start(&self.catalog, request).await?;
+                let subscription = self.subscribe(request, prepared).await?;
                 let columns = Column::all(&subscribe::schema(subscription.schema(), request.has_progress));
                 Ok(Cursor::subscription(columns, subscribe::rows(subscription, request.has_progress)))
             }
@@ -118,15 +125,21 @@ impl Reader {
         self.catalog.settings.end_transaction();
     }
 
-    async fn open_query(&mut self, query: &Query) -> Result<Cursor> {
-        let statement = self.plan(query, &[]).await?.statement;
-        if !statement.parameters().is_empty() {
-            return Err(Error::request("42P02", "there is no value for parameter $1"));
-        }
-        self.execute(&statement, columns(&statement), Vec::new()).await
+    pub async fn subscribe(&self, request: &Subscribe, prepared: Prepared<'_>) -> Result<Changes> {
+        let Some(query) = &request.filter else { return subscribe::start(&self.catalog, request, None).await };
+        let start = async { subscribe::start(&self.catalog, request, Some(self.bind(query, prepared).await?)).await };
+        within(self.catalog.settings.statement_timeout(), start).await
     }
 
-    async fn open_prepared(&mut self, query: &Query, description: &Description, values: Vec<ScalarValue>) -> Result<Cursor> {
+    /// A plan that fits the values of the parameters, and these.
+    async fn bind(&self, query: &Query, prepared: Prepared<'_>) -> Result<(Statement, Vec<ScalarValue>)> {
+        let Some((description, values)) = prepared else {
+            let statement = self.plan(query, &[]).await?.statement;
+            if !statement.parameters().is_empty() {
+                return Err(Error::request("42P02", "there is no value for parameter $1"));
+            }
+            return Ok((statement, Vec::new()));
+        };
         let exact_type = |(value, planned): (&ScalarValue, &DataType)| match value.data_type() {
             own if needs_more_digits(&own, planned) => Some(own),
             _ => Some(planned.clone()),
@@ -134,10 +147,12 @@ impl Reader {
         let types: Vec<_> = values.iter().zip(&description.parameters).map(exact_type).collect();
         let has_planned_types = types.iter().flatten().eq(&description.parameters);
         let statement = match &description.plan {
-            Some((plan, _)) if has_planned_types && plan.reusable_in == Some(self.catalog.settings.zone()) => &plan.statement,
-            _ => &self.plan(query, &types).await?.statement,
+            Some((plan, _)) if has_planned_types && plan.reusable_in == Some(self.catalog.settings.zone()) => {
+                plan.statement.clone()
+            }
+            _ => self.plan(query, &types).await?.statement,
         };
-        self.execute(statement, description.columns.clone(), values).await
+        Ok((statement, values))
     }
 
     async fn plan(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Plan> {
@@ -147,6 +162,7 @@ impl Reader {
         if statement.schema().fields().len() > COLUMNS_MAX {
             return Err(Error::limit(format!("the result has more than {COLUMNS_MAX} columns"), "select fewer"));
         }
+        let statement = query.explain.into_iter().fold(statement, Statement::explained);
         Ok(Plan { statement, reusable_in: (!scope.was_used()).then(|| self.catalog.settings.zone()) })
     }
 

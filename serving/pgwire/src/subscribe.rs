@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::ScalarValue;
 use futures::{StreamExt, stream};
 use tiderace_base::error::Diagnostic;
-use tiderace_views::{Change, Read, Rows, Start, Subscription};
+use tiderace_views::{Change, Read, Rows, Start, Statement, Subscription};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -40,12 +41,20 @@ impl Changes {
     }
 }
 
-pub(crate) async fn start(catalog: &Catalog, request: &Subscribe) -> Result<Changes> {
+pub(crate) async fn start(
+    catalog: &Catalog,
+    request: &Subscribe,
+    filter: Option<(Statement, Vec<ScalarValue>)>,
+) -> Result<Changes> {
     let (read, start) = match &request.after {
         Some(token) => (Read::Committed, Start::After(token.clone())),
         None => (catalog.settings.read(), if request.has_snapshot { Start::Snapshot } else { Start::Now }),
     };
-    let subscription = catalog.run.views.subscribe(&catalog.view(&request.view)?.name, read, start).await?;
+    let (views, view) = (&catalog.run.views, catalog.view(&request.view)?);
+    let subscription = match filter {
+        Some((query, values)) => views.subscribe_to_rows(&query, values, read, start).await?,
+        None => views.subscribe(&view.name, read, start).await?,
+    };
     Ok(Changes { subscription, ended: catalog.run.ended.clone() })
 }
 

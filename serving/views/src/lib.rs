@@ -14,7 +14,7 @@ mod subscription;
 mod views;
 
 pub use options::Options;
-pub use query::{Rows, Scope, Statement};
+pub use query::{Explain, Rows, Scope, Statement};
 pub use status::{ViewInfo, ViewState, ViewStatus};
 pub use store::{Read, Snapshot};
 pub use subscription::{Change, Start, Subscription};

@@ -1,14 +1,16 @@
 //! Follows a view: its rows in one version, then the changes of each later one.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::key::hash;
 
+use crate::query::Filter;
 use crate::store::order::Decoder;
-use crate::store::scan::Scan;
+use crate::store::scan::{Scan, with_prefix};
 use crate::store::{Entry, Read, Snapshot, Step, Store};
 
 /// Where a subscription starts.
@@ -43,15 +45,19 @@ pub enum Change {
     },
 }
 
-/// A position in a view's changes. It buffers nothing, so a slow subscriber costs no memory.
+/// A position in a view's changes. It buffers nothing: all subscribers share one history.
 #[derive(Debug)]
 pub struct Subscription {
     store: Arc<Store>,
     view: usize,
     read: Read,
-    decoder: Decoder,
+    filter: Option<Filter>,
+    /// By order.
+    decoders: Vec<Decoder>,
     /// The time of the snapshot, or the last one whose changes were delivered.
     time: u64,
+    /// Tells the history the `time`.
+    shared_time: Arc<AtomicU64>,
     phase: Phase,
     scan: Scan,
 }
@@ -73,18 +79,20 @@ struct Position {
 }
 
 impl Subscription {
-    pub(crate) async fn open(store: Arc<Store>, view: usize, read: Read, start: Start) -> Result<Self> {
+    pub(crate) async fn open(store: Arc<Store>, view: usize, filter: Option<Filter>, read: Read, start: Start) -> Result<Self> {
         if matches!(start, Start::After(_)) && read != Read::Committed {
             return Err(Diagnostic::new(Code::Unsupported, "only a committed subscription can resume after a token")
                 .hint("run SET tiderace.read = 'committed' first"));
         }
         let snapshot = store.snapshot(read).await?;
         let columns: Vec<usize> = (0..store.infos[view].schema.fields().len()).collect();
-        let decoder = store.orders[view][0].decoder(&columns)?;
-        let mut this = Self { store, view, read, decoder, time: snapshot.time, phase: Phase::Progress, scan: Scan::of_changes() };
+        let decoders = store.orders[view].iter().map(|order| order.decoder(&columns)).collect::<Result<_>>()?;
+        let (time, scan) = (snapshot.time, Scan::of_changes(Vec::new()));
+        let shared_time = store.add_subscriber(view, read, time);
+        let mut this = Self { store, view, read, filter, decoders, time, shared_time, phase: Phase::Progress, scan };
         this.position()?;
         match start {
-            Start::Snapshot => this.phase = Phase::Snapshot(snapshot),
+            Start::Snapshot => this.enter(Phase::Snapshot(snapshot)),
             Start::Now => {}
             Start::After(token) => this.resume(&token)?,
         }
@@ -96,7 +104,8 @@ impl Subscription {
         self.time = time.ok_or_else(|| self.gone("the token is malformed"))?;
         let position = self.position()?;
         if self.time > position.newest || self.token(position.digest) != token {
-            return Err(self.gone("the token belongs to another view, or to other rows than the view had at that checkpoint"));
+            return Err(self
+                .gone("the token belongs to another view or condition, or to other rows than the view had at that checkpoint"));
         }
         Ok(())
     }
@@ -104,7 +113,7 @@ impl Subscription {
     /// The view's columns.
     #[must_use]
     pub fn schema(&self) -> &SchemaRef {
-        &self.decoder.schema
+        &self.decoders[0].schema
     }
 
     /// Waits for the next item; `None` once the run has ended and all was delivered. Nothing is lost if the future is dropped.
@@ -146,16 +155,24 @@ impl Subscription {
     }
 
     fn enter(&mut self, phase: Phase) {
-        (self.phase, self.scan) = (phase, Scan::of_changes());
+        let ranges = match (&phase, &self.filter) {
+            (Phase::Progress, _) => Vec::new(),
+            (_, None) => vec![with_prefix(&[])],
+            (Phase::Snapshot(_), Some(filter)) => filter.rows.1.clone(),
+            (_, Some(filter)) => filter.changes.clone(),
+        };
+        (self.phase, self.scan) = (phase, Scan::of_changes(ranges));
+        self.shared_time.store(self.time, Ordering::Relaxed);
     }
 
     fn read_snapshot(&mut self, snapshot: &Snapshot) -> Result<Option<Change>> {
         let content = self.store.content(snapshot, self.view)?;
-        let entries = self.scan.read(content.orders[0].runs(), usize::MAX);
+        let order = self.filter.as_ref().map_or(0, |filter| filter.rows.0);
+        let entries = self.scan.read(content.orders[order].runs(), usize::MAX);
         if self.scan.is_done() {
             self.enter(Phase::Progress);
         }
-        self.decode(self.time, &entries)
+        self.decode(self.time, order, entries)
     }
 
     fn read_step(&mut self, step: &Step) -> Result<Option<Change>> {
@@ -168,14 +185,17 @@ impl Subscription {
             self.time = step.time;
             self.enter(Phase::Progress);
         }
-        self.decode(step.time, &entries)
+        self.decode(step.time, 0, entries)
     }
 
-    fn decode(&self, time: u64, entries: &[Entry<'_>]) -> Result<Option<Change>> {
+    fn decode(&self, time: u64, order: usize, mut entries: Vec<Entry<'_>>) -> Result<Option<Change>> {
+        if let Some(filter) = self.filter.as_ref().filter(|_| !entries.is_empty()) {
+            filter.retain(order, &mut entries)?;
+        }
         if entries.is_empty() {
             return Ok(None);
         }
-        let rows = self.decoder.decode(entries.iter().map(|(row, _)| *row))?;
+        let rows = self.decoders[order].decode(entries.iter().map(|(row, _)| *row))?;
         Ok(Some(Change::Rows { time, rows, diffs: entries.iter().map(|(_, weight)| *weight).collect() }))
     }
 
@@ -183,7 +203,7 @@ impl Subscription {
     fn token(&self, digest: u64) -> String {
         let columns: Vec<String> = self.schema().fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
         let described = format!("{} {} ({}) {digest}", self.time, self.store.infos[self.view].name, columns.join(", "));
-        format!("{}-{:016x}", self.time, hash(described.as_bytes()))
+        format!("{}-{:016x}", self.time, hash(described.as_bytes()) ^ self.filter.as_ref().map_or(0, |filter| filter.digest))
     }
 
     fn gone(&self, reason: &str) -> Diagnostic {

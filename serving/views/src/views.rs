@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_planner::plan::JobPlan;
@@ -90,7 +91,19 @@ impl Views {
     pub async fn subscribe(&self, view: &str, read: Read, start: Start) -> Result<Subscription> {
         let found = self.list().iter().position(|info| info.name == view);
         let unknown = || Diagnostic::new(Code::UnknownView, format!("materialized view `{view}` does not exist"));
-        Subscription::open(self.store.clone(), found.ok_or_else(unknown)?, read, start).await
+        Subscription::open(self.store.clone(), found.ok_or_else(unknown)?, None, read, start).await
+    }
+
+    /// Follows the rows of `SELECT * FROM view WHERE condition`. The caller checks the permission.
+    pub async fn subscribe_to_rows(
+        &self,
+        query: &Statement,
+        parameters: Vec<ScalarValue>,
+        read: Read,
+        start: Start,
+    ) -> Result<Subscription> {
+        let (view, filter) = query.filter(parameters).await?;
+        Subscription::open(self.store.clone(), view, Some(filter), read, start).await
     }
 }
 

@@ -87,6 +87,7 @@ impl Session<'_> {
                 match source {
                     _ if !sent.is_complete => self.wire.send(PortalSuspended::new()),
                     Source::Show(_) | Source::Columns(_) => self.complete("SHOW"),
+                    Source::Query(query) if query.explain.is_some() => self.complete("EXPLAIN"),
                     Source::Query(_) | Source::Subscribe(_) => self.complete(format!("SELECT {}", sent.rows)),
                 }
             }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tiderace_views::Explain;
+
 #[derive(Debug)]
 pub(crate) enum Command {
     Empty,
@@ -38,11 +40,14 @@ pub(crate) struct Query {
     pub calls: Vec<String>,
     /// A variant of it in which the listed array parameters are single values.
     pub scalar_variant: Option<(String, Vec<usize>)>,
+    pub explain: Option<Explain>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Subscribe {
     pub view: Name,
+    /// `SELECT * FROM view WHERE condition`
+    pub filter: Option<Box<Query>>,
     pub has_snapshot: bool,
     pub has_progress: bool,
     pub after: Option<String>,

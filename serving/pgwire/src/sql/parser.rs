@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tiderace_base::error::Code;
+use tiderace_views::Explain;
 
 use super::command::{Command, Control, CopyFormat, Fetch, Name, Query, Source, Subscribe, Target};
 use super::rewrite::{rewrite, with_scalar_parameters};
@@ -37,6 +38,11 @@ pub(crate) fn parse_name(text: &str) -> Result<Name> {
     Parser(&tokens::tokenize(text)?).whole(Parser::relation)
 }
 
+/// Parses the condition of a subscription to the view with exactly this name.
+pub(crate) fn parse_filter(view: &str, condition: &str) -> Result<Box<Query>> {
+    Parser(&tokens::tokenize(condition)?).whole(|parser| parser.filter(&Name { text: view.to_owned(), is_quoted: true }))
+}
+
 pub(crate) fn check_name(name: String) -> Result<String> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Error::limit(format!("a name is longer than {NAME_BYTES_MAX} bytes"), "use a shorter name"));
@@ -69,9 +75,11 @@ impl<'a> Parser<'a> {
 
     fn source(&mut self) -> Result<Source> {
         if self.is_at("select with values (") {
-            query(std::mem::take(&mut self.0))
+            query(std::mem::take(&mut self.0)).map(Source::Query)
         } else if self.take("table") {
             select_all(std::mem::take(&mut self.0))
+        } else if self.take("explain") {
+            self.explain()
         } else if self.take("subscribe") {
             self.subscribe().map(Source::Subscribe)
         } else if self.take("show columns from|in") || self.take("describe|desc") {
@@ -84,16 +92,37 @@ impl<'a> Parser<'a> {
         } else if self.is_at(WRITES) {
             Err(Error::new(Code::ReadOnly, format!("{} is not allowed: clients can only read", self.keyword()))
                 .hint("to change the job, edit its SQL; to add rows, send them to a webhook table"))
-        } else if self.is_at("explain prepare execute listen unlisten notify use") {
+        } else if self.is_at("prepare execute listen unlisten notify use") {
             Err(Error::unsupported(format!("{} on a running job", self.keyword())))
         } else {
             Err(self.expected("SELECT, SUBSCRIBE or SHOW"))
         }
     }
 
+    fn explain(&mut self) -> Result<Source> {
+        let mut runs = self.take("analyze|analyse");
+        let is_query = |token: &Token<'_>| token.is_any("select with values table (");
+        if !self.0.get(1).is_some_and(is_query) && self.take("(") {
+            while !self.take(")") {
+                if self.take("analyze|analyse") {
+                    runs = self.flag();
+                } else if !(self.take("format text") || self.take("costs|verbose|buffers|timing off|false") || self.take(",")) {
+                    return Err(Error::unsupported(format!("the EXPLAIN option {}", self.keyword()))
+                        .hint("the options are ANALYZE and FORMAT text"));
+                }
+            }
+        }
+        let explain = Some(if runs { Explain::Analyze } else { Explain::Plan });
+        match (self.0.first().is_some_and(is_query) || self.is_at(WRITES)).then(|| self.source()).transpose()? {
+            Some(Source::Query(query)) => Ok(Source::Query(Query { explain, ..query })),
+            _ => Err(self.expected("ANALYZE or a query")),
+        }
+    }
+
     fn subscribe(&mut self) -> Result<Subscribe> {
         self.take("to");
         let view = self.relation()?;
+        let filter = self.take("where").then(|| self.filter(&view)).transpose()?;
         let (mut snapshot, mut has_progress) = (None, false);
         if self.take("with (") {
             while !self.take(")") {
@@ -111,7 +140,21 @@ impl<'a> Parser<'a> {
         if after.is_some() && snapshot == Some(true) {
             return Err(Error::new(Code::InvalidArgument, "SNAPSHOT cannot be combined with AFTER").hint("remove one of them"));
         }
-        Ok(Subscribe { view, has_snapshot: snapshot.unwrap_or(true), has_progress, after })
+        Ok(Subscribe { view, filter, has_snapshot: snapshot.unwrap_or(true), has_progress, after })
+    }
+
+    /// The query for the rows of `view` that pass the condition of a subscription.
+    fn filter(&mut self, view: &Name) -> Result<Box<Query>> {
+        let is_option =
+            |pair: &[Token<'_>]| pair[0].is("with") && pair[1].is("(") || pair[0].is("after") && pair[1].text.starts_with('\'');
+        let condition = tokens::group(&self.0[..self.0.windows(2).position(is_option).unwrap_or(self.0.len())]);
+        if condition.is_empty() {
+            return Err(self.expected("a condition"));
+        }
+        self.0 = &self.0[condition.len()..];
+        let name = if view.is_quoted { format!("\"{}\"", view.text.replace('"', "\"\"")) } else { view.text.clone() };
+        let select = ["SELECT", "*", "FROM", "public", ".", &name, "WHERE", "("].map(Token::new);
+        Ok(Box::new(Query { position: None, ..query(&[&select, condition, &[Token::new(")")]].concat())? }))
     }
 
     fn copy(&mut self) -> Result<Command> {
@@ -304,18 +347,19 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn query(written: &[Token<'_>]) -> Result<Source> {
+fn query(written: &[Token<'_>]) -> Result<Query> {
     tokens::check_depth(written)?;
     let rewritten = rewrite(written);
     let sql = tokens::text(&rewritten);
     let position = written.first().filter(|_| sql == tokens::text(written)).map(|token| token.position);
     let calls: BTreeSet<_> = rewritten.windows(2).filter(|pair| pair[1].is("(")).map(|pair| pair[0].value()).collect();
-    Ok(Source::Query(Query {
+    Ok(Query {
         sql,
         position,
         calls: calls.into_iter().collect(),
         scalar_variant: with_scalar_parameters(&rewritten),
-    }))
+        explain: None,
+    })
 }
 
 fn select_all(from: &[Token<'_>]) -> Result<Source> {

@@ -10,20 +10,25 @@ use crate::store::order::{Order, encode_value};
 use crate::store::scan::{KeyRange, with_prefix};
 
 /// IN lists on several columns multiply; further columns are left to the filter.
-const RANGES_MAX: usize = 10_000;
+pub(super) const RANGES_MAX: usize = 10_000;
 
 /// The part of an order that a query reads.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Access {
     pub ranges: Vec<KeyRange>,
     /// How many leading columns are compared for equality.
     pub equal_columns: usize,
     /// Whether the column after them is bounded.
     pub is_bounded: bool,
+    /// How many leading columns have a single value, and these values.
+    pub fixed_columns: usize,
+    fixed: Vec<u8>,
 }
 
 impl Access {
     pub fn new(order: &Order, schema: &Schema, filters: &[Expr]) -> Self {
         let (mut prefixes, mut equal_columns, mut bounds) = (vec![Vec::new()], 0, with_prefix(&[]));
+        let (mut fixed_columns, mut fixed) = (0, Vec::new());
         for field in order.columns.iter().map(|column| schema.field(*column)) {
             let fewest = filters.iter().filter_map(|filter| allowed_values(filter, field)).min_by_key(BTreeSet::len);
             let Some(values) = fewest.filter(|values| values.len() * prefixes.len() <= RANGES_MAX) else {
@@ -33,9 +38,26 @@ impl Access {
             };
             prefixes = prefixes.iter().flat_map(|prefix| values.iter().map(|value| joined(prefix, value))).collect();
             equal_columns += 1;
+            if let [only] = &prefixes[..] {
+                (fixed_columns, fixed) = (equal_columns, only.clone());
+            }
         }
         let ranges = prefixes.iter().map(|prefix| joined(prefix, &bounds.start)..joined(prefix, &bounds.end)).collect();
-        Self { ranges, equal_columns, is_bounded: bounds != with_prefix(&[]) }
+        Self { ranges, equal_columns, is_bounded: bounds != with_prefix(&[]), fixed_columns, fixed }
+    }
+
+    /// How many leading columns narrow it.
+    pub fn used_columns(&self) -> usize {
+        self.equal_columns + usize::from(self.is_bounded)
+    }
+
+    /// Moves the NULLs of `field`, the first column that isn't fixed, before its other values.
+    pub fn put_nulls_first(&mut self, field: &Field) -> Option<()> {
+        let null = joined(&self.fixed, &encode_value(&field.data_type().try_into().ok()?)?);
+        let nulls = self.ranges.iter().map(|range| (&range.start).max(&null).clone()..range.end.clone());
+        let values = self.ranges.iter().map(|range| range.start.clone()..(&range.end).min(&null).clone());
+        self.ranges = nulls.chain(values).filter(|range| !range.is_empty()).collect();
+        Some(())
     }
 }
 

@@ -75,10 +75,18 @@ impl Executor {
         task.await.map_err(panicked)?
     }
 
+    /// Like [`Self::plan`], but dropping the future also interrupts `work`.
+    pub async fn optimize<T: Send + 'static>(&self, work: impl FnOnce(Arc<Budget>) -> Result<T> + Send + 'static) -> Result<T> {
+        let budget = Arc::new(Budget::new(&self.environment.memory_pool));
+        let mut guard = CancelOnDrop(Some(budget.clone()));
+        // The planned expressions keep the budget.
+        self.plan(move || work(budget)).await.inspect(|_| guard.0 = None)
+    }
+
     /// Drives the rows of `start` on the query threads, one batch ahead of the reader.
     pub fn run(self: Arc<Self>, start: impl FnOnce(Arc<Budget>) -> Rows) -> Rows {
-        let budget = CancelOnDrop(Arc::new(Budget::new(&self.environment.memory_pool)));
-        let mut rows = start(budget.0.clone());
+        let budget = Arc::new(Budget::new(&self.environment.memory_pool));
+        let (mut rows, budget) = (start(budget.clone()), CancelOnDrop(Some(budget)));
         let (sender, mut receiver) = mpsc::channel(1);
         let _runtime = self.handle.enter();
         let task = SpawnedTask::spawn(async move {
@@ -111,11 +119,11 @@ impl Drop for Executor {
 }
 
 /// Aborting a task doesn't stop the optimizer or a long batch.
-struct CancelOnDrop(Arc<Budget>);
+struct CancelOnDrop(Option<Arc<Budget>>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        self.0.cancel();
+        self.0.iter().for_each(|budget| budget.cancel());
     }
 }
 

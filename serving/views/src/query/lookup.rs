@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, FetchType, LogicalPlan, Operator};
 use tiderace_planner::plan::served::parameter_index;
@@ -72,11 +71,11 @@ fn below_limit(plan: &LogicalPlan) -> Option<(&LogicalPlan, usize)> {
     }
 }
 
-fn whole_view(plan: &LogicalPlan) -> Option<ViewTable> {
+pub(super) fn whole_view(plan: &LogicalPlan) -> Option<ViewTable> {
     match plan {
         LogicalPlan::SubqueryAlias(alias) => whole_view(&alias.input),
         LogicalPlan::TableScan(scan) if scan.projection.is_none() && scan.filters.is_empty() && scan.fetch.is_none() => {
-            source_as_provider(&scan.source).ok()?.downcast_ref::<ViewTable>().cloned()
+            ViewTable::of(scan)
         }
         _ => None,
     }

@@ -24,14 +24,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub fn into_stream(self, batch_rows: usize) -> Rows {
-        let batches = stream::try_unfold(self, move |mut reader| async move {
+    /// Batches begin at `first_rows`, and double.
+    pub fn into_stream(self, first_rows: usize) -> Rows {
+        let batches = stream::try_unfold((self, first_rows), |(mut reader, batch_rows)| async move {
             let Some(batch) = reader.read(batch_rows)? else { return Ok(None) };
             if !reader.is_done() {
                 // A long scan takes turns with other clients.
                 tokio::task::yield_now().await;
             }
-            Ok(Some((batch, reader)))
+            Ok(Some((batch, (reader, batch_rows.saturating_mul(2)))))
         });
         batches.fuse().boxed()
     }
@@ -40,7 +41,7 @@ impl Reader {
         self.scan.is_done() || self.rows_left == 0
     }
 
-    fn read(&mut self, batch_rows: usize) -> Result<Option<RecordBatch>> {
+    pub fn read(&mut self, batch_rows: usize) -> Result<Option<RecordBatch>> {
         if self.is_done() {
             return Ok(None);
         }

@@ -65,7 +65,7 @@ pub(super) fn resolve(
         if !read.contains(created) {
             read.push(created.clone());
         }
-        return Ok(Arc::new(ViewTable { store: store.clone(), view }));
+        return Ok(Arc::new(ViewTable { store: store.clone(), view, planned: None }));
     }
     scope.table(schema.as_deref(), &folded(name))?.ok_or_else(|| unknown(store, scope, path))
 }

@@ -1,26 +1,32 @@
 //! A prepared query.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::ScalarValue;
+use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::MemoryConsumer;
-use datafusion::physical_plan::execute_stream;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{StreamExt, TryStreamExt, stream};
 use tiderace_base::batch::rows_bytes;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_planner::plan::served::{Budget, PlannedQuery, QueryPlanner, query_error};
 
 use super::admission::guard_inputs;
+use super::choose;
+use super::explain::{self, Explain, Explanation};
 use super::lookup::Lookup;
 use super::scope::resolve;
-use super::{Executor, Rows, Scope};
+use super::{Executor, Filter, Rows, Scope};
 use crate::store::order::conform;
 use crate::store::{Snapshot, Store};
 
 /// A query that can run over any snapshot of the [`Views`](crate::Views) that prepared it. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Statement(Arc<Prepared>);
+pub struct Statement(Arc<Prepared>, Option<Explain>);
 
 #[derive(Debug)]
 struct Prepared {
@@ -53,19 +59,25 @@ impl Statement {
         // Optimization may change what is known about NULLs.
         let fields: Vec<_> = typed.schema().fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
         let lookup = Lookup::of(query.plan());
-        Ok(Self(Arc::new(Prepared { executor, planner, query, schema: Arc::new(Schema::new(fields)), views, lookup })))
+        Ok(Self(Arc::new(Prepared { executor, planner, query, schema: Arc::new(Schema::new(fields)), views, lookup }), None))
+    }
+
+    /// The statement whose result is the plan of this one.
+    #[must_use]
+    pub fn explained(self, kind: Explain) -> Self {
+        Self(self.0, Some(kind))
     }
 
     /// The columns of the result.
     #[must_use]
     pub fn schema(&self) -> &SchemaRef {
-        &self.0.schema
+        if self.1.is_some() { &explain::SCHEMA } else { &self.0.schema }
     }
 
     /// For each column that is an expression without an alias, the name that PostgreSQL gives it.
     #[must_use]
     pub fn postgres_names(&self) -> &[Option<String>] {
-        self.0.query.postgres_names()
+        if self.1.is_some() { &[None] } else { self.0.query.postgres_names() }
     }
 
     /// The types of `$1`, `$2`, ….
@@ -83,7 +95,7 @@ impl Statement {
     /// Whether it only fetches rows by a key or an index, which needs no planning.
     #[must_use]
     pub fn is_lookup(&self) -> bool {
-        self.0.lookup.is_some()
+        self.0.lookup.is_some() && self.1.is_none()
     }
 
     /// Runs the query. The parameters are cast to their types.
@@ -93,7 +105,7 @@ impl Statement {
             Ok(values) => values,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
-        let rows = match self.0.lookup.as_ref().and_then(|lookup| lookup.reader(snapshot, &values)) {
+        let rows = match self.0.lookup.as_ref().filter(|_| self.is_lookup()).and_then(|lookup| lookup.reader(snapshot, &values)) {
             Some(reader) => reader.into_stream(usize::MAX),
             None => self
                 .0
@@ -101,17 +113,47 @@ impl Statement {
                 .clone()
                 .run(|budget| stream::once(self.clone().start(snapshot.clone(), values, budget)).try_flatten().boxed()),
         };
-        let schema = self.0.schema.clone();
+        let schema = self.schema().clone();
         rows.map(move |batch| batch.and_then(|batch| conform(&schema, batch.columns().iter(), batch.num_rows()))).boxed()
     }
 
+    /// The view and the condition of `SELECT * FROM view WHERE condition`.
+    pub(crate) async fn filter(&self, parameters: Vec<ScalarValue>) -> Result<(usize, Filter)> {
+        let (prepared, values) = (self.0.clone(), self.typed_values(parameters)?);
+        let filter = move |budget| {
+            let (table, mut optimized) = (Filter::check(prepared.query.plan())?, LogicalPlan::default());
+            prepared
+                .planner
+                .executable(&prepared.query, &values, budget, &mut |plan| Ok(std::mem::replace(&mut optimized, plan)))?;
+            Ok((table.view, Filter::new(&table, &optimized)?))
+        };
+        self.0.executor.optimize(filter).await
+    }
+
     async fn start(self, snapshot: Snapshot, values: Vec<ScalarValue>, budget: Arc<Budget>) -> Result<Rows> {
-        let (prepared, shared) = (self.0.clone(), budget.clone());
-        let optimize = move || prepared.planner.executable(&prepared.query, &values, Arc::new(snapshot), shared);
-        let (plan, context) = self.0.executor.plan(optimize).await?;
+        let (Self(prepared, explain), shared, began) = (self.clone(), budget.clone(), Instant::now());
+        let optimize = move || {
+            let mut explanation = explain.map(|_| Explanation::default());
+            let planned = prepared.planner.executable(&prepared.query, &values, shared.clone(), &mut |plan| {
+                let plan = choose::paths(plan, &snapshot, &shared)?;
+                explanation.iter_mut().try_for_each(|explanation| explanation.add(&plan, 0)).map(|()| plan)
+            })?;
+            Ok((planned, explanation))
+        };
+        let ((plan, context), explanation) = self.0.executor.plan(optimize).await?;
+        let Some(explanation) = explanation else { return Self::run(plan, context, &budget) };
+        let mut run = None;
+        if explain == Some(Explain::Analyze) {
+            let count = |rows: usize, batch: RecordBatch| std::future::ready(Ok(rows + batch.num_rows()));
+            run = Some((Self::run(plan, context, &budget)?.try_fold(0, count).await?, began.elapsed()));
+        }
+        Ok(stream::iter([explanation.finish(run)]).boxed())
+    }
+
+    fn run(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, budget: &Arc<Budget>) -> Result<Rows> {
         let unsent = MemoryConsumer::new("result").register(context.memory_pool());
         let batches =
-            guard_inputs(plan, &budget).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
+            guard_inputs(plan, budget).and_then(|plan| execute_stream(plan, context)).map_err(|error| query_error(&error))?;
         let batches = batches.map(move |batch| batch.and_then(|batch| unsent.try_resize(rows_bytes(&batch)).map(|()| batch)));
         Ok(batches.map_err(|error| query_error(&error)).boxed())
     }

@@ -1,14 +1,15 @@
-//! A view as a table of DataFusion. The snapshot comes from the session, so one plan serves all versions.
+//! A view as a table of DataFusion. Each execution gives its scans their paths, so one plan serves all versions.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DataFusionError, Result, internal_datafusion_err};
+use datafusion::datasource::source_as_provider;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
 use datafusion::physical_plan::ExecutionPlan;
@@ -16,46 +17,40 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use futures::TryStreamExt;
 use tiderace_base::error::Diagnostic;
+use tiderace_base::sync::lock;
 
-use super::conditions::{Access, is_ordered};
+use super::path::Path;
 use super::reader::Reader;
-use crate::store::order::{ASCENDING, Order};
-use crate::store::scan::Scan;
-use crate::store::{Snapshot, Store};
+use crate::store::Store;
+use crate::store::order::Order;
 
 #[derive(Clone, Debug)]
 pub(super) struct ViewTable {
     pub store: Arc<Store>,
     pub view: usize,
+    /// `None` in a prepared plan.
+    pub planned: Option<Arc<PlannedScan>>,
+}
+
+/// One scan in one execution.
+#[derive(Debug)]
+pub(super) struct PlannedScan {
+    /// Improved in place while the plan is searched for sorts and joins.
+    pub path: Mutex<Path>,
+    pub rows_read: Arc<AtomicUsize>,
 }
 
 impl ViewTable {
+    pub fn of(scan: &TableScan) -> Option<Self> {
+        source_as_provider(&scan.source).ok()?.downcast_ref::<Self>().cloned()
+    }
+
     pub fn orders(&self) -> &[Order] {
         &self.store.orders[self.view]
     }
 
     pub fn count_lookup(&self) {
         self.store.counters[self.view].lookups.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// The order that `filters` narrow most: the key's if they name a whole key, or if no other is better.
-    fn best_access(&self, filters: &[Expr]) -> Option<(usize, Access)> {
-        let info = &self.store.infos[self.view];
-        let all = self.orders().iter().map(|order| Access::new(order, &info.schema, filters)).enumerate();
-        all.rev().max_by_key(|(order, access)| {
-            let is_unique = *order == 0 && (1..=access.equal_columns).contains(&info.key.len());
-            (is_unique, access.equal_columns, access.is_bounded)
-        })
-    }
-
-    /// How the projected rows of an order are sorted, which lets `ORDER BY … LIMIT` stop early.
-    fn ordering(&self, order: usize, projection: &[usize]) -> Option<LexOrdering> {
-        let schema = self.schema();
-        LexOrdering::new(self.orders()[order].columns.iter().map_while(|column| {
-            let field = schema.field(*column);
-            let at = projection.iter().position(|projected| projected == column).filter(|_| is_ordered(field.data_type()))?;
-            Some(PhysicalSortExpr::new(Arc::new(Column::new(field.name(), at)), ASCENDING))
-        }))
     }
 }
 
@@ -73,38 +68,55 @@ impl TableProvider for ViewTable {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
+    /// The path has the filters and the limit.
     async fn scan(
         &self,
-        session: &dyn Session,
+        _session: &dyn Session,
         projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
+        _filters: &[Expr],
+        _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let snapshot = Snapshot::clone(&session.config().get_extension::<Snapshot>().unwrap_or_default());
+        let planned = self.planned.as_ref().ok_or_else(|| internal_datafusion_err!("the scan of a view has no path"))?;
         let projection = projection.cloned().unwrap_or_else(|| (0..self.schema().fields().len()).collect());
-        let (order, access) = self.best_access(filters).ok_or_else(|| internal_datafusion_err!("a view has no order"))?;
-        if access.equal_columns > 0 || access.is_bounded {
+        let path = lock(&planned.path);
+        if path.access.used_columns() > 0 {
             self.count_lookup();
         }
-        let decoder = Arc::new(self.orders()[order].decoder(&projection).map_err(external)?);
-        let (schema, scan, rows_left) = (decoder.schema.clone(), Scan::of_rows(access.ranges), limit.unwrap_or(usize::MAX));
-        let reader = Reader { store: self.store.clone(), snapshot, view: self.view, order, decoder, scan, rows_left };
-        let ordering = self.ordering(order, &projection);
-        Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(reader)], None, ordering, false, None)?))
+        let ordering = |skipped: usize| {
+            LexOrdering::new(path.sort_keys().skip(skipped).map_while(|(column, options)| {
+                let at = projection.iter().position(|projected| *projected == column)?;
+                Some(PhysicalSortExpr::new(Arc::new(Column::new(path.schema().field(column).name(), at)), options))
+            }))
+        };
+        let orderings = [0, path.access.fixed_columns].into_iter().filter_map(ordering);
+        let rows = Partition {
+            reader: path.reader(&projection).map_err(external)?,
+            first_rows: path.wanted_rows.map_or(usize::MAX, |rows| rows.max(1)),
+            rows_read: planned.rows_read.clone(),
+        };
+        Ok(Arc::new(StreamingTableExec::try_new(rows.schema().clone(), vec![Arc::new(rows)], None, orderings, false, None)?))
     }
 }
 
-impl PartitionStream for Reader {
+#[derive(Debug)]
+struct Partition {
+    reader: Reader,
+    first_rows: usize,
+    rows_read: Arc<AtomicUsize>,
+}
+
+impl PartitionStream for Partition {
     fn schema(&self) -> &SchemaRef {
-        &self.decoder.schema
+        &self.reader.decoder.schema
     }
 
-    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let rows = self.clone().into_stream(context.session_config().batch_size());
-        Box::pin(RecordBatchStreamAdapter::new(self.decoder.schema.clone(), rows.map_err(external)))
+    fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let (rows, count) = (self.reader.clone().into_stream(self.first_rows), self.rows_read.clone());
+        let rows = rows.inspect_ok(move |batch| _ = count.fetch_add(batch.num_rows(), Ordering::Relaxed));
+        Box::pin(RecordBatchStreamAdapter::new(self.schema().clone(), rows.map_err(external)))
     }
 }
 
-fn external(error: Diagnostic) -> DataFusionError {
+pub(super) fn external(error: Diagnostic) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }

@@ -1,12 +1,16 @@
 //! The recent changes of a view, which all of its subscribers share.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use super::run::Run;
 
 /// Charged for each step besides its rows.
 const STEP_BYTES: usize = 128;
+/// How long a subscriber may take for changes that exceed the history's share of memory.
+const BURST_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The net changes of one epoch or checkpoint.
 #[derive(Clone, Debug)]
@@ -15,6 +19,7 @@ pub(crate) struct Step {
     pub changes: Arc<Run>,
     /// Of the view after the changes.
     pub digest: u64,
+    pub published: Instant,
 }
 
 /// Has every change after `start`. Times without changes have no step.
@@ -24,6 +29,8 @@ pub(crate) struct History {
     start_digest: u64,
     steps: VecDeque<Step>,
     bytes: usize,
+    /// The time up to which each has read.
+    subscribers: Vec<Weak<AtomicU64>>,
 }
 
 impl History {
@@ -33,6 +40,24 @@ impl History {
 
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub fn add_subscriber(&mut self, time: &Arc<AtomicU64>) {
+        self.subscribers.retain(|other| other.strong_count() > 0);
+        self.subscribers.push(Arc::downgrade(time));
+    }
+
+    pub fn has_subscribers(&self) -> bool {
+        self.subscribers.iter().any(|time| time.strong_count() > 0)
+    }
+
+    /// Whether the oldest step is recent, and a subscriber has yet to read it.
+    pub fn is_being_read(&self) -> bool {
+        let Some(oldest) = self.steps.front().filter(|step| step.published.elapsed() < BURST_TIME_MAX) else { return false };
+        self.subscribers
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|time| (self.start..oldest.time).contains(&time.load(Ordering::Relaxed)))
     }
 
     pub fn push(&mut self, step: Step) {

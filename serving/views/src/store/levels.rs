@@ -1,8 +1,9 @@
 //! Weighted rows as the sum of a few runs, which are merged by size.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::run::{Cursor, Entry, Meter, Run};
+use super::run::{Entry, Meter, Run};
 
 /// A run is more than this many times as large as the next one.
 const SIZE_RATIO: usize = 2;
@@ -65,18 +66,27 @@ impl Levels {
 }
 
 /// The rows of several cursors in order, without those whose weights cancel.
-pub(crate) struct Merge<'a, 'e> {
+pub(crate) struct Merge<'a, 'e, C> {
     /// Sorted by their next rows. The largest run mostly stays in front, which takes one comparison.
-    heads: Vec<(Entry<'a>, Cursor<'a>)>,
+    heads: Vec<(Entry<'a>, C)>,
     end: Option<&'e [u8]>,
+    /// How each row compares with the next.
+    direction: Ordering,
 }
 
-impl<'a, 'e> Merge<'a, 'e> {
+impl<'a, 'e, C: Iterator<Item = Entry<'a>>> Merge<'a, 'e, C> {
     /// Stops before `end`.
-    pub fn new(cursors: impl Iterator<Item = Cursor<'a>>, end: Option<&'e [u8]>) -> Self {
+    pub fn new(cursors: impl Iterator<Item = C>, end: Option<&'e [u8]>) -> Self {
         let mut heads: Vec<_> = cursors.filter_map(|mut cursor| Some((cursor.next()?, cursor))).collect();
         heads.sort_unstable_by_key(|((row, _), _)| *row);
-        Self { heads, end }
+        Self { heads, end, direction: Ordering::Less }
+    }
+
+    /// For cursors that descend. Stops below `start`.
+    pub fn backward(cursors: impl Iterator<Item = C>, start: &'e [u8]) -> Self {
+        let mut merge = Self { direction: Ordering::Greater, ..Self::new(cursors, Some(start)) };
+        merge.heads.reverse();
+        merge
     }
 
     fn row(&self, at: usize) -> Option<&'a [u8]> {
@@ -93,7 +103,7 @@ impl<'a, 'e> Merge<'a, 'e> {
         };
         *head = next;
         let mut at = 1;
-        while self.row(at).is_some_and(|other| other < next.0) {
+        while self.row(at).is_some_and(|other| other.cmp(next.0) == self.direction) {
             self.heads.swap(at - 1, at);
             at += 1;
         }
@@ -101,12 +111,12 @@ impl<'a, 'e> Merge<'a, 'e> {
     }
 }
 
-impl<'a> Iterator for Merge<'a, '_> {
+impl<'a, C: Iterator<Item = Entry<'a>>> Iterator for Merge<'a, '_, C> {
     type Item = Entry<'a>;
 
     fn next(&mut self) -> Option<Entry<'a>> {
         loop {
-            let row = self.row(0).filter(|row| self.end.is_none_or(|end| *row < end))?;
+            let row = self.row(0).filter(|row| self.end.is_none_or(|end| (*row < end) == self.direction.is_lt()))?;
             let mut weight = self.pop();
             while self.row(0) == Some(row) {
                 weight = weight.wrapping_add(self.pop());

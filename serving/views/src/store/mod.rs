@@ -65,13 +65,20 @@ impl Published {
         &self.timelines[read as usize]
     }
 
-    /// Shortens the longest histories, so that a busy view doesn't end subscriptions to a quiet one.
-    fn trim_histories(&mut self, bytes_max: usize) {
-        let mut all: Vec<&mut History> = self.timelines.iter_mut().flat_map(|timeline| &mut timeline.histories).collect();
-        while all.iter().map(|history| history.bytes()).sum::<usize>() > bytes_max
-            && let Some(longest) = all.iter_mut().max_by_key(|history| history.bytes())
-        {
-            longest.drop_oldest();
+    /// Shortens the longest histories, so that a busy view doesn't end subscriptions to a quiet one. Those that are being read
+    /// may exceed their share for a while, as one epoch can be larger than it.
+    fn trim_histories(&mut self, options: &Options) {
+        let bytes = |all: &[&mut History]| all.iter().map(|history| history.bytes()).sum::<usize>();
+        let longest = |all: &[&mut History]| (0..all.len()).max_by_key(|at| all[*at].bytes()).unwrap_or(0);
+        let (mut all, mut spared) =
+            (Vec::from_iter(self.timelines.iter_mut().flat_map(|timeline| &mut timeline.histories)), Vec::new());
+        while bytes(&all) > options.history_bytes() {
+            match longest(&all) {
+                at if all[at].is_being_read() && bytes(&spared) + all[at].bytes() <= options.rows_bytes() => {
+                    spared.push(all.swap_remove(at))
+                }
+                at => all[at].drop_oldest(),
+            }
         }
     }
 }
@@ -142,6 +149,16 @@ impl Store {
             let error = Diagnostic::new(Code::ViewNotServed, "the run ended before its views were loaded");
             published.has_ended.then(|| Err(error.hint("connect again when the job is running")))
         }
+    }
+
+    /// The subscriber keeps the returned time up to date.
+    pub fn add_subscriber(&self, view: usize, read: Read, time: u64) -> Arc<AtomicU64> {
+        let time = Arc::new(AtomicU64::new(time));
+        self.published.send_if_modified(|published| {
+            published.timelines[read as usize].histories[view].add_subscriber(&time);
+            false
+        });
+        time
     }
 
     /// Fails if a view is not served in this run.

@@ -33,6 +33,8 @@ struct Block {
     ends: Vec<u32>,
     /// Empty if all are 1.
     weights: Vec<i64>,
+    /// The number of entries in the blocks before it.
+    start: usize,
 }
 
 impl Block {
@@ -58,7 +60,8 @@ impl Block {
     /// Moves the rows into a block without spare capacity.
     fn seal(&mut self) -> Self {
         let weights = if self.weights.iter().all(|weight| *weight == 1) { Vec::new() } else { self.weights.clone() };
-        let sealed = Self { bytes: self.bytes.clone(), ends: self.ends.clone(), weights };
+        let sealed = Self { bytes: self.bytes.clone(), ends: self.ends.clone(), weights, start: self.start };
+        self.start += self.ends.len();
         self.bytes.clear();
         self.ends.clear();
         self.weights.clear();
@@ -109,8 +112,27 @@ impl Run {
 
     /// The rows that are not below `key`.
     pub fn seek(&self, key: &[u8]) -> Cursor<'_> {
-        let blocks = &self.blocks[self.blocks.partition_point(|block| block.entry(0).0 <= key).saturating_sub(1)..];
-        Cursor { blocks, at: blocks.first().map_or(0, |block| block.rank(key)), sign: 1 }
+        let (block, at) = self.find(key);
+        Cursor { blocks: &self.blocks[block..], at, sign: 1 }
+    }
+
+    /// The rows that are below `key`, from the greatest down.
+    pub fn seek_back(&self, key: &[u8]) -> impl Iterator<Item = Entry<'_>> + use<'_> {
+        let (last, below) = self.find(key);
+        let blocks = self.blocks.get(..=last).unwrap_or_default().iter().enumerate().rev();
+        blocks.flat_map(move |(at, block)| (0..if at == last { below } else { block.ends.len() }).rev().map(|at| block.entry(at)))
+    }
+
+    /// The number of rows below `key`.
+    pub fn rank(&self, key: &[u8]) -> usize {
+        let (block, at) = self.find(key);
+        self.blocks.get(block).map_or(0, |block| block.start + at)
+    }
+
+    /// The block and the place where `key` would be.
+    fn find(&self, key: &[u8]) -> (usize, usize) {
+        let block = self.blocks.partition_point(|block| block.entry(0).0 <= key).saturating_sub(1);
+        (block, self.blocks.get(block).map_or(0, |block| block.rank(key)))
     }
 }
 

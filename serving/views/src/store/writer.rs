@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tiderace_base::error::Result;
 use tiderace_runtime::runtime::FeedEvent;
@@ -149,7 +149,9 @@ impl Writer {
         let (previous, head) = (self.head(Read::Committed), Snapshot { version: Some(version), time: checkpoint });
         let changes = self.copies().filter_map(|copy| {
             let (before, after) = (previous.content(copy.view)?, head.content(copy.view)?);
-            let changes = after.orders[0].changes_since(&before.orders[0], self.store.options.history_bytes(), &self.meter);
+            let is_followed = self.store.published.borrow().timeline(Read::Committed).histories[copy.view].has_subscribers();
+            let bytes_max = if is_followed { self.store.options.rows_bytes() } else { self.store.options.history_bytes() };
+            let changes = after.orders[0].changes_since(&before.orders[0], bytes_max, &self.meter);
             Some((copy.view, changes.map(Arc::new)))
         });
         let changes = changes.collect();
@@ -172,12 +174,12 @@ impl Writer {
             for (view, changes) in changes {
                 let (time, digest) = (head.time, head.content(view).map_or(0, |content| content.digest));
                 match changes {
-                    Some(changes) => timeline.histories[view].push(Step { time, changes, digest }),
+                    Some(changes) => timeline.histories[view].push(Step { time, changes, digest, published: Instant::now() }),
                     None => timeline.histories[view] = History::starting_at(time, digest),
                 }
             }
             timeline.head = head;
-            published.trim_histories(self.store.options.history_bytes());
+            published.trim_histories(&self.store.options);
         });
     }
 

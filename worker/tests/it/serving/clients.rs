@@ -122,6 +122,24 @@ fn transactions_keep_a_version_and_subscriptions_resume() {
 }
 
 #[test]
+fn subscriptions_take_a_condition() {
+    let (_folder, job) = start(1);
+    let mut client = job.connect().unwrap();
+    order(&job, 5, 5);
+    client.query("BEGIN; DECLARE s CURSOR FOR SUBSCRIBE Totals WHERE totals.total IN (5, 8) WITH (SNAPSHOT = false)").unwrap();
+    order(&job, 2, 7);
+    order(&job, 1, 8);
+    let changes = client.query("FETCH s; FETCH s; FETCH s WITH (TIMEOUT = '10ms'); COMMIT").unwrap();
+    assert_eq!(changes.iter().map(|row| row.split_once('|').unwrap().1).collect::<Vec<_>>(), ["-1|ann|5", "1|ann|8"]);
+
+    let request = |condition: &str| job.request("GET", &format!("/v1/views/items/changes?where={condition}"));
+    assert_eq!(events(request("name = 'item 2' AND price < 1"), "event: progress").matches("event: change").count(), 1);
+    for wrong in ["", "missing = 1", "true) UNION (TABLE items", "name ~ 'a'", "id = $1", "true; SELECT 1"] {
+        assert_eq!(send(request(wrong)).unwrap().0, 400, "{wrong}");
+    }
+}
+
+#[test]
 fn a_client_can_only_read_and_stays_within_its_limits() {
     let (folder, job) = start(1);
     let mut silent = TcpStream::connect(("127.0.0.1", job.sql_port)).unwrap();

@@ -97,6 +97,26 @@ fn keys_and_indexes_read_only_the_rows_that_match() {
         rows_read += expected.len();
         assert_eq!(job.query("SELECT rows_read FROM tiderace.views").unwrap(), [rows_read.to_string()], "{condition}");
     }
+    let top = "SELECT id FROM v ORDER BY half DESC LIMIT 2";
+    assert_eq!(job.query(top).unwrap(), ["3000", "2999"]);
+    for (explain, query, end) in [
+        ("EXPLAIN", "TABLE v", "Full Scan: v (rows=3000)"),
+        ("EXPLAIN (COSTS OFF)", "SELECT n FROM v WHERE id = 7", "Key Scan: v by (id) (rows=1)"),
+        ("EXPLAIN ANALYZE", top, "Index Scan Backward: v using by_half (rows=2) (read=2)"),
+        (
+            "EXPLAIN (ANALYZE)",
+            "SELECT 1 FROM v a JOIN v b USING (name) WHERE a.id = 7",
+            "by (name) from a join (rows=3) (read=3)",
+        ),
+    ] {
+        let plan = job.query(&format!("{explain} {query}")).unwrap();
+        assert!(plan.iter().any(|line| line.ends_with(end)), "{plan:#?}");
+    }
+    for (rest, why) in
+        [("(FORMAT JSON) TABLE v", "EXPLAIN option"), ("SUBSCRIBE v", "a query"), ("ANALYZE DELETE FROM v", "only read")]
+    {
+        assert!(job.query(&format!("EXPLAIN {rest}")).unwrap_err().contains(why), "{rest}");
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Plans a client's query over the tables that a server provides. The session has no files, connectors, settings or variables.
 
 mod allowed;
+mod array_search;
 mod column_names;
 mod dialect;
 mod expansion;
@@ -13,6 +14,7 @@ use arrow::datatypes::DataType;
 use datafusion::catalog::{
     CatalogProvider, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider, TableProvider,
 };
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, ScalarValue, TableReference};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, SessionState, TaskContext};
@@ -32,10 +34,12 @@ use crate::diagnostics::written_names::as_written;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::normalize::{numbers, rewrite, size};
 use crate::optimize::budget::{Budget, plan_size};
+use crate::optimize::checked_expressions::uncompiled;
 use crate::parse::ast::{Emit, StatementKind, StreamQuery};
 use crate::parse::{names, script};
 use crate::settings::version::PlanVersion;
 use crate::time::Zone;
+use crate::tree::PlanWalk;
 
 /// Resolving names can't be canceled, so a client's query must be far smaller than a job's.
 const STEPS_MAX: usize = 500;
@@ -133,22 +137,21 @@ impl QueryPlanner {
             .map_err(|error| query_error(&error))
     }
 
-    /// Optimizes a query for the values of its parameters. Tables find `extension` in the session's configuration. Blocks, and
-    /// needs a large stack.
-    pub fn executable<T: Send + Sync + 'static>(
+    /// Optimizes a query for the values of its parameters. `finish` then chooses how its tables are read. Blocks, and needs a
+    /// large stack.
+    pub fn executable(
         &self,
         query: &PlannedQuery,
         values: &[ScalarValue],
-        extension: Arc<T>,
         budget: Arc<Budget>,
+        finish: &mut dyn FnMut(LogicalPlan) -> Result<LogicalPlan, DataFusionError>,
     ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
         let mut state = self.state.clone();
-        state.config_mut().set_extension(extension);
         state.config_mut().set_extension(budget);
-        let plan = parameters::bind(query.plan.clone(), values).map_err(|error| query_error(&error))?;
+        let plan = parameters::bind(query.plan.clone(), values).and_then(array_search::as_lists);
         let context = SessionContext::new_with_state(state);
         let plan = runtime()?.block_on(async {
-            let plan = optimized(&context, self.zone, plan)?;
+            let plan = finish(optimized(&context, self.zone, plan?)?)?;
             interruptible(physical(&context, &plan).await?)
         });
         Ok((plan.map_err(|error| query_error(&error))?, context.task_ctx()))
@@ -187,6 +190,13 @@ impl QueryPlanner {
             Err(_) => Ok(plan),
         }
     }
+}
+
+/// One node of an optimized plan, with its expressions as they were written.
+#[must_use]
+pub fn describe_node(node: &LogicalPlan) -> String {
+    let written = node.clone().map_exprs(|expr| uncompiled(&expr).map(Transformed::yes));
+    written.as_ref().map_or(node, |written| &written.data).display().to_string()
 }
 
 /// Translates an error of a running query.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod limits;
+mod paths;
 mod queries;
 mod versions;
 

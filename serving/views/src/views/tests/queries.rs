@@ -6,7 +6,7 @@ use tiderace_base::error::Code;
 use super::*;
 
 /// `v` in several runs, with NULLs, duplicates and deletions.
-fn filled() -> (Fixture, Model) {
+pub(super) fn filled() -> (Fixture, Model) {
     let (mut job, mut model, mut random) = (Fixture::new(1, 1 << 30), Model::new(), Random(0));
     for count in [900, 100, 25, 5] {
         job.epoch(&random.changes(&mut model, count), &[]);

@@ -124,3 +124,73 @@ async fn a_token_resumes_only_the_same_rows_of_the_same_view() {
         assert_eq!(run(n).subscribe(view, read, Start::After(token)).await.err().map(|error| error.code), expected);
     }
 }
+
+async fn filtered(job: &Fixture, condition: &str, read: Read, start: Start) -> Result<Subscription> {
+    job.views.subscribe_to_rows(&job.prepare(&format!("SELECT * FROM v WHERE {condition}")).await?, Vec::new(), read, start).await
+}
+
+#[tokio::test]
+async fn a_filtered_subscription_follows_the_rows_that_pass() {
+    let even = format!("k IN ({})", Vec::from_iter((-70..70).map(|k| (2 * k).to_string())).join(", "));
+    let conditions: [(&str, fn(&Row) -> bool); 11] = [
+        ("k = 1 + 2", |row| row.0 == Some(3)),
+        (&even, |row| row.0.is_some_and(|k| k % 2 == 0)),
+        ("k = ANY(ARRAY[1, 4]) AND n <> 2", |row| matches!(row.0, Some(1 | 4)) && row.2 != 2),
+        ("k NOT BETWEEN -3 AND 5", |row| row.0.is_some_and(|k| !(-3..=5).contains(&k))),
+        ("k > 1.5 AND k < 6.5", |row| matches!(row.0, Some(2..=6))),
+        ("name = lower('AB') AND n >= 2", |row| row.1.as_deref() == Some("ab") && row.2 >= 2),
+        ("name IS NULL OR k < n", |row| row.1.is_none() || row.0.is_some_and(|k| i64::from(k) < row.2)),
+        ("n % 3 > 0 AND n % 3 < 2", |row| row.2 % 3 == 1),
+        ("TIMESTAMP '2027-01-01 00:00:00' > DATE '2026-01-01'", |_| true),
+        ("k = NULL", |_| false),
+        ("k > 5 AND k < 2", |_| false),
+    ];
+    let (mut job, mut random, mut model) = (Fixture::new(1, 1 << 30), Random(7), Model::new());
+    let (mut states, mut subscriptions) = (vec![Model::new()], Vec::new());
+    for epoch in 1..=12 {
+        job.epoch(&random.changes(&mut model, 150), &[]);
+        states.push(model.clone());
+        for (condition, _) in conditions.iter().filter(|_| epoch == 4) {
+            subscriptions.push(filtered(&job, condition, Read::Committed, Start::Snapshot).await.expect(condition));
+        }
+    }
+    job.views.store.end(Ok(()));
+    for ((condition, passes), subscription) in conditions.into_iter().zip(subscriptions) {
+        let seen = follow(subscription, Model::new()).await;
+        for (time, _, model) in &seen {
+            assert!(model.iter().eq(states[*time as usize].iter().filter(|(row, _)| passes(row))), "{condition} at {time}");
+        }
+        let resume = |condition| filtered(&job, condition, Read::Committed, Start::After(seen[3].1.clone().unwrap()));
+        assert_eq!(follow(resume(condition).await.unwrap(), seen[3].2.clone()).await, seen[3..]);
+        assert_eq!(resume("k = 9").await.unwrap_err().code, Code::HistoryGone);
+    }
+    for (condition, why) in [
+        ("name LIKE '%a'", "a function or a pattern"),
+        ("repeat(name, n) = 'a'", "a function or a pattern"),
+        ("n < random()", "a value that changes"),
+        ("now() < DATE '2030-01-01'", "a value that changes"),
+        ("k IN (SELECT k FROM w)", "a subquery"),
+        (&format!("name = '{}'", "x".repeat(1 << 20)), "too large values"),
+        ("k > 0 LIMIT 1", "other clauses"),
+        (&["k = n"; 30].join(" OR "), "more than 100"),
+    ] {
+        let error = filtered(&job, condition, Read::Latest, Start::Now).await.expect_err(condition);
+        assert!(error.message.contains(why), "{condition}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn an_epoch_that_exceeds_the_history_reaches_those_who_wait_for_it() {
+    for read in [Read::Latest, Read::Committed] {
+        let (mut job, mut burst) = (Fixture::new(1, 1 << 20), numbered(0..100, 0, 1));
+        burst.iter_mut().for_each(|(row, _)| row.1 = Some("x".repeat(1200)));
+        (0..2).for_each(|_| job.epoch(&[], &[]));
+        let subscription = job.views.subscribe("v", read, Start::Now).await.unwrap();
+        job.epoch(&burst, &[]);
+        job.epoch(&[], &numbered(0..1, 0, 1));
+        job.views.store.end(Ok(()));
+        assert_eq!(follow(subscription, Model::new()).await.pop().unwrap().2, Model::from_iter(burst));
+        job.epoch(&[], &[]);
+        assert_eq!(job.views.store.published.borrow().timeline(read).histories[1].bytes(), 0);
+    }
+}
