@@ -8,6 +8,7 @@ mod autoscaler;
 mod changes;
 mod chaos;
 mod connectors;
+mod databases;
 mod failover;
 mod faults;
 mod helm;
@@ -94,6 +95,7 @@ pub const ALL: &[Scenario] = &[
     alone!(workers::three_workers),
     alone!(serving::serving),
     alone!(connectors::topics_outboxes_and_slots),
+    alone!(databases::copy_follows_tables_and_is_repaired),
     alone!(neighbours::monitoring_objects),
     alone!(neighbours::webhook_by_cert_manager),
     alone!(tracing::spans_reach_a_collector),

@@ -49,6 +49,6 @@ impl TableWatch {
 
     /// Asks the sources now. Call it when a run has failed, as a source may meet a change before the watch does.
     pub fn check(plan: &JobPlan) -> Option<String> {
-        plan.table_check()?.change().ok()?
+        plan.table_check()?.change_after_failure().ok()?
     }
 }

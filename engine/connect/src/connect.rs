@@ -24,6 +24,8 @@ pub use crate::outbox;
 pub use crate::s3;
 pub use crate::table::connectors::{Connector, Connectors, UNCHANGED, UPSERT_KEY};
 pub use crate::table::description::{Describe, List, ListedTable, TableDescription};
+#[doc(hidden)]
+pub use crate::table::description::{History, ReadTable, TableChange};
 pub use crate::table::edits::{EditRules, KeepsPosition, OptionEffect};
 pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};

@@ -12,6 +12,8 @@ mod legacy;
 pub mod outbox;
 #[doc(hidden)]
 pub mod s3;
+#[doc(hidden)]
+pub mod socket;
 mod table;
 #[doc(hidden)]
 pub mod table_files;

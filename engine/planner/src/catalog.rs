@@ -408,6 +408,9 @@ impl Catalog {
         if name.0.len() > 1 {
             return Ok(None);
         }
+        if self.relations.contains_key(&ident.value) {
+            return Ok(Some(ident.value.clone()));
+        }
         Ok(names::resolve(ident, self.relations.keys().map(String::as_str))?
             .and_then(|index| self.relations.keys().nth(index).cloned()))
     }

@@ -180,6 +180,10 @@ impl Texts {
 
     #[allow(unsafe_code, reason = "skips a second check of all texts")]
     pub(super) fn finish(&mut self) -> StringViewArray {
+        // Small batches of many tables would each hold a whole block.
+        if self.full.is_empty() && self.block.len() < BLOCK_BYTES / 8 {
+            self.block.shrink_to_fit();
+        }
         self.replace_block(0);
         let nulls = self.nulls.finish(self.views.len());
         let (views, buffers) = (take_and_reserve(&mut self.views).into(), std::mem::take(&mut self.full));

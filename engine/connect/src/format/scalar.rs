@@ -109,9 +109,36 @@ pub fn parse_integer(text: &str) -> Result<i128, Misfit> {
 /// A decimal of `precision` digits, `scale` of them after the point, as its unscaled integer. More digits after the point are
 /// rounded half away from zero, as PostgreSQL and Flink do; a number that needs more digits before it is a [`Misfit::Range`].
 pub fn parse_decimal(text: &str, precision: u8, scale: i8) -> Result<i128, Misfit> {
+    if let Some(value) = plain_decimal(text.as_bytes(), precision, scale) {
+        return Ok(value.into());
+    }
     let number = Number::parse(text.as_bytes()).ok_or(Misfit::Type)?;
     let value = number.scaled(i64::from(scale), true)?.ok_or(Misfit::Type)?;
     if value.unsigned_abs() < 10u128.pow(u32::from(precision.min(38))) { Ok(value) } else { Err(Misfit::Range) }
+}
+
+/// A short decimal with exactly `scale` digits after its point, as databases print them.
+fn plain_decimal(text: &[u8], precision: u8, scale: i8) -> Option<i64> {
+    let (sign, digits) = text.strip_prefix(b"-").map_or((1, text), |digits| (-1, digits));
+    let point = digits.len().checked_sub(usize::try_from(scale).ok()? + 1)?;
+    let (whole @ [_, ..], [b'.', fraction @ ..]) = digits.split_at(point) else { return None };
+    if whole.len() + fraction.len() > usize::from(precision.min(18)) {
+        return None;
+    }
+    let add = |sum: i64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + i64::from(digit - b'0'));
+    whole.iter().chain(fraction).try_fold(0, add).map(|value| sign * value)
+}
+
+/// [`std::str::from_utf8`], but faster for the short ASCII texts of numbers and times.
+#[doc(hidden)]
+#[inline]
+#[allow(unsafe_code, reason = "skips a second check")]
+pub fn text_of(bytes: &[u8]) -> Option<&str> {
+    if !bytes.is_ascii() {
+        return std::str::from_utf8(bytes).ok();
+    }
+    // SAFETY: ASCII is UTF-8.
+    Some(unsafe { std::str::from_utf8_unchecked(bytes) })
 }
 
 /// A finite double; one that is too large is a [`Misfit::Range`]. `NaN`, `Infinity` and `-Infinity` are accepted.
@@ -428,6 +455,9 @@ mod tests {
 
     #[test]
     fn decimals_round_half_away_from_zero_and_never_lose_whole_digits() {
+        for text in ["-12.30", "0.00", "99.99", "100.00", "001.00", ".25", "-.25", "1.2.30", "--1.00", "1.-1"] {
+            assert_eq!(parse_decimal(text, 4, 2), parse_decimal(&format!("{text}e0"), 4, 2), "{text}");
+        }
         assert_eq!(parse_decimal("1.005", 10, 2), Ok(101));
         assert_eq!(parse_decimal("-1.005", 10, 2), Ok(-101));
         assert_eq!(parse_decimal("0.0049", 10, 2), Ok(0));

@@ -3,8 +3,12 @@
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use arrow::datatypes::SchemaRef;
+
 use crate::connect::composite::PlanComposite;
-use crate::connect::{ConnectorSpec, Describe, EditRules, List, Options, connectors, datagen, filesystem, memory, nexmark};
+use crate::connect::{
+    ConnectorSpec, Describe, EditRules, History, List, Options, connectors, datagen, filesystem, memory, nexmark,
+};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
@@ -38,6 +42,8 @@ pub struct Connector {
     composite: Option<PlanComposite>,
     describe: Option<Describe>,
     list: Option<List>,
+    history: Option<History>,
+    condition: Option<(&'static str, fn() -> SchemaRef)>,
 }
 
 impl Connector {
@@ -56,6 +62,8 @@ impl Connector {
             composite: None,
             describe: None,
             list: None,
+            history: None,
+            condition: None,
         }
     }
 
@@ -153,6 +161,34 @@ impl Connector {
     #[must_use]
     pub fn lister(&self) -> Option<List> {
         self.list
+    }
+
+    /// Lets the copy of a database ask for what a listing doesn't show.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_history(self, history: History) -> Self {
+        Self { history: Some(history), ..self }
+    }
+
+    /// See [`Self::with_history`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history(&self) -> Option<History> {
+        self.history
+    }
+
+    /// Declares that this option of its sources is a SQL condition over these columns.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_condition(self, option: &'static str, columns: fn() -> SchemaRef) -> Self {
+        Self { condition: Some((option, columns)), ..self }
+    }
+
+    /// See [`Self::with_condition`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn condition(&self) -> Option<(&'static str, SchemaRef)> {
+        self.condition.map(|(option, columns)| (option, columns()))
     }
 
     /// Its name, options and constructors.

@@ -3,6 +3,7 @@
 use arrow::datatypes::SchemaRef;
 
 use super::options::Options;
+use crate::connect::Position;
 use crate::error::Result;
 
 /// Reads the schema of the table that the options name. It does I/O, and fails instead of waiting for an unavailable system.
@@ -11,6 +12,35 @@ pub type Describe = fn(&Options) -> Result<TableDescription>;
 /// Reads the schemas of all tables that the options cover, in the order of their names, over one connection. Without the options
 /// that name a table they cover a whole database; with them, that table must exist. It does I/O, like [`Describe`].
 pub type List = fn(&Options) -> Result<Vec<ListedTable>>;
+
+/// Tells what has become of each of these tables of the database that the options name. It does I/O, like [`Describe`].
+pub type History = fn(&Options, &[ReadTable<'_>]) -> Result<Vec<TableChange>>;
+
+/// A table that a source has been reading.
+#[derive(Clone, Debug)]
+pub struct ReadTable<'a> {
+    /// Its name in the database.
+    pub name: &'a str,
+    /// The columns that it has now.
+    pub columns: Vec<&'a str>,
+    /// The position of its source.
+    pub position: &'a Position,
+}
+
+/// What has happened to a table since a position, apart from logged changes of rows. The greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TableChange {
+    /// The position doesn't tell.
+    Unknown,
+    /// It is the same table.
+    Kept,
+    /// It has its rows, but their values may have changed.
+    Rewritten,
+    /// It has lost rows.
+    Truncated,
+    /// It was dropped or renamed, so a table with its name is another one.
+    Dropped,
+}
 
 /// One result of a [`List`].
 #[derive(Clone, Debug)]

@@ -1,6 +1,9 @@
 //! What a plan tells a source that has statistics. Not a stable interface.
 
+use std::sync::Arc;
+
 use datafusion::logical_expr::Expr;
+use datafusion::physical_expr::PhysicalExpr;
 
 use crate::connect::composite::TimeExprs;
 
@@ -19,4 +22,6 @@ pub struct ScanHints {
     pub time_column: Option<usize>,
     /// The job rejects rows whose event time is further ahead of the clock, µs.
     pub max_future_us: Option<i64>,
+    /// The compiled option of [`Connector::with_condition`](crate::connect::Connector::with_condition), if the table has it.
+    pub condition: Option<Arc<dyn PhysicalExpr>>,
 }

@@ -166,6 +166,13 @@ impl JobRun {
         (alike().take_while(|(name, _)| *name != table).count(), alike().count())
     }
 
+    /// A copy for a table to keep. With the lists of sinks, a job's memory would grow with the square of its tables.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_sinks(&self) -> Self {
+        Self { sink_tables: Vec::new(), sink_targets: Vec::new(), ..self.clone() }
+    }
+
     /// Sets [`Self::is_new_target`]. Call it after [`Self::with_generation`].
     #[must_use]
     pub fn with_new_target(self) -> Self {

@@ -37,6 +37,11 @@ impl Variables {
         self.0.get(name).map_or("", String::as_str)
     }
 
+    /// Whether the server ignores the case of the names of databases and tables.
+    pub fn ignores_case(&self) -> bool {
+        self.get("lower_case_table_names") != "0"
+    }
+
     pub fn check_log(&self, server: &Server) -> Attempt<()> {
         let wrong = REQUIRED.iter().filter(|(name, wanted)| self.0.get(*name).is_some_and(|value| value != wanted));
         let (found, wanted): (Vec<_>, Vec<_>) =

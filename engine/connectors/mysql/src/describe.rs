@@ -67,8 +67,8 @@ fn list(server: &Server, database: &str, table: Option<&str>, is_capture: bool) 
 fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_capture: bool) -> Attempt<Vec<ListedTable>> {
     let of_name = name.map(|name| format!("AND table_name = {}", literal(name))).unwrap_or_default();
     let chosen = format!("WHERE table_schema = {} {of_name}", literal(database));
-    let engines = connection.rows(&format!("SELECT table_name, engine FROM information_schema.tables {chosen}"))?;
-    let engines = HashMap::<_, _>::from_iter(engines.into_iter().map(|[table, engine]| (table, engine)));
+    let engines = connection.rows(&format!("SELECT table_name, engine, create_time FROM information_schema.tables {chosen}"))?;
+    let engines = HashMap::<_, _>::from_iter(engines.into_iter().map(|[table, engine, defined]| (table, (engine, defined))));
     let mut keys = HashMap::<_, Vec<_>>::new();
     for [table, column] in connection.rows(&format!(
         "SELECT table_name, column_name FROM information_schema.statistics {chosen} AND index_name = 'PRIMARY' ORDER BY seq_in_index"
@@ -89,11 +89,11 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
     let mut tables = Vec::new();
     for columns in rows.chunk_by(|one, next| one[0] == next[0]) {
         let table = &columns[0][0];
-        let engine = engines.get(table).map_or("", String::as_str);
+        let (engine, defined) = engines.get(table).cloned().unwrap_or_default();
         if name.is_none() && (engine.is_empty() || table == "tiderace_commits") {
             continue;
         }
-        let mut description = description(columns, is_capture);
+        let mut description = description(columns, defined, is_capture);
         description.primary_key = keys.remove(table).unwrap_or_default();
         if is_capture && engine != "InnoDB" {
             description.notes.push("only InnoDB tables can be captured".to_owned());
@@ -103,8 +103,11 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
     Ok(tables)
 }
 
-fn description(columns: &[Row], is_capture: bool) -> TableDescription {
-    let mut description = TableDescription::new(Arc::new(Schema::new(Vec::from_iter(columns.iter().filter_map(field)))));
+/// `defined` is the time at which the table was created or last altered.
+fn description(columns: &[Row], defined: String, is_capture: bool) -> TableDescription {
+    let schema = Schema::new(Vec::from_iter(columns.iter().filter_map(field)));
+    let mut description =
+        TableDescription::new(Arc::new(schema.with_metadata([("tiderace.defined".to_owned(), defined)].into())));
     for column @ [_, name, .., expression] in columns {
         if field(column).is_none() {
             description.unsupported.push(name.clone());

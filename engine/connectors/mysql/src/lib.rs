@@ -11,6 +11,7 @@ mod catalog;
 mod client;
 mod describe;
 mod gtid;
+mod history;
 mod jdbc;
 mod offset;
 mod options;
@@ -38,6 +39,6 @@ const SPEC: ConnectorSpec = ConnectorSpec {
 pub fn register(connectors: Connectors) -> Connectors {
     let connector = Connector::new(&SPEC).of_running(options::RUNTIME_OPTIONS).upserts_if(options::is_upsert);
     let rules = EditRules::new(&[(OptionEffect::Location, &["database-name", "table-name"])]);
-    let connector = connector.with_edit_rules(rules).listed_by(describe::list_captured);
+    let connector = connector.with_edit_rules(rules).listed_by(describe::list_captured).with_history(history::read);
     with_mysql(connectors, jdbc::connector().listed_by(describe::list_jdbc)).with_connector(connector)
 }

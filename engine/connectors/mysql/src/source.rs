@@ -81,7 +81,7 @@ impl PlannedSource for MysqlSource {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
-        *lock(&self.member().0.run) = Run { job: run.clone(), ..Run::default() };
+        *lock(&self.member().0.run) = Run { job: run.without_sinks(), ..Run::default() };
         Ok(())
     }
 
@@ -135,10 +135,12 @@ impl CheckpointListener for MysqlSource {
 
 impl LinkedSource for MysqlSource {
     fn link(&self, sources: &[AnySource<'_>], _sinks: &[&str]) -> Vec<Diagnostic> {
+        if self.member.get().is_some() {
+            return Vec::new();
+        }
         let all: Vec<(usize, &Self)> =
             sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.as_any()?.downcast_ref()?))).collect();
-        let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)).filter(|_| self.member.get().is_none())
-        else {
+        let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)) else {
             return Vec::new();
         };
         let later = all[own + 1..].iter().map(|(_, source)| *source).filter(|other| self.can_share(other));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use tiderace_connect::connect::TableChange::{self, Dropped, Rewritten, Truncated};
+
 use Token::{Mark, Name, Text, Word};
 
 #[derive(Debug, PartialEq)]
@@ -117,43 +119,57 @@ pub struct Statement {
 
 /// Columns in lower case, with their new types.
 type Retyped = Vec<(String, String)>;
+/// A change of rows, and the end of a sentence about it that begins with the table.
+type Unlogged = (TableChange, String);
 
 impl Statement {
     pub fn new(sql: &str, database: &str, is_strict: bool) -> Self {
         Self { tokens: tokens(sql), database: database.to_owned(), is_strict }
     }
 
-    /// Fails with the end of a sentence that begins with the table, if its rows may have changed.
-    pub fn check(&self, table: &Captured<'_>) -> Result<Retyped, String> {
+    /// Fails if the table's rows may have changed.
+    pub fn check(&self, table: &Captured<'_>) -> Result<Retyped, Unlogged> {
         let Some((verb, rest)) = self.tokens.split_first() else { return Ok(Vec::new()) };
         let is_first_of = |tokens: &[Token]| self.name(tokens).is_some_and(|(database, name, _)| table.is_named(database, name));
         let is_start = |at: &usize| *at == 0 || rest[at - 1] != Mark('.');
         let is_mentioned = || (0..rest.len()).filter(is_start).any(|at| is_first_of(&rest[at..]));
         let is_about = |kind| rest.first().is_some_and(|token| token.is(kind));
         let names = after(rest.get(1..).unwrap_or_default(), "if|exists");
-        let why = match verb {
-            _ if verb.is("truncate") && is_first_of(after(rest, "table")) => "was truncated",
-            _ if verb.is("drop") && is_about("table|tables") && clauses(names).any(is_first_of) => "was dropped",
-            _ if verb.is("rename") && is_about("table|tables") && is_mentioned() => "was renamed",
+        let (change, why) = match verb {
+            _ if verb.is("truncate") && is_first_of(after(rest, "table")) => (Truncated, "was truncated"),
+            _ if verb.is("drop") && is_about("table|tables") && clauses(names).any(is_first_of) => (Dropped, "was dropped"),
+            _ if verb.is("rename") && is_about("table|tables") && is_mentioned() => {
+                (if clauses(names).any(|pair| self.swaps_in_copy(pair, table)) { Rewritten } else { Dropped }, "was renamed")
+            }
             _ if verb.is("drop") && is_about("database|schema") => match names.first().and_then(Token::name) {
-                Some(database) if table.is_named(database, table.table) => "was dropped with its database",
+                Some(database) if table.is_named(database, table.table) => (Dropped, "was dropped with its database"),
                 _ => return Ok(Vec::new()),
             },
             _ if verb.is("update|delete|load|with") && is_mentioned()
                 || verb.is("insert|replace") && is_first_of(after(rest, "low_priority|high_priority|delayed|ignore|into")) =>
             {
-                "may have been changed by a session whose binlog_format is not ROW"
+                (Rewritten, "may have been changed by a session whose binlog_format is not ROW")
             }
             _ if verb.is("alter") && is_about("table") => match self.name(names) {
                 Some((database, name, changes)) if table.is_named(database, name) => {
                     return clauses(changes).filter_map(|clause| self.check_clause(clause, table).transpose()).collect();
                 }
-                _ if names.iter().any(|token| token.is("exchange")) && is_mentioned() => "was exchanged with a partition",
+                _ if names.iter().any(|token| token.is("exchange")) && is_mentioned() => {
+                    (Truncated, "was exchanged with a partition")
+                }
                 _ => return Ok(Vec::new()),
             },
             _ => return Ok(Vec::new()),
         };
-        Err(why.to_owned())
+        Err((change, why.to_owned()))
+    }
+
+    /// Whether `old TO new` gives the table's name to the altered copy that gh-ost or pt-online-schema-change has made of it.
+    fn swaps_in_copy(&self, pair: &[Token], table: &Captured<'_>) -> bool {
+        let Some((_, old, [_to, new @ ..])) = self.name(pair) else { return false };
+        let Some((_, new, _)) = self.name(new).filter(|(database, new, _)| table.is_named(database, new)) else { return false };
+        let prefix = ["_gho", "_new"].iter().find_map(|suffix| old.strip_suffix(suffix)?.strip_suffix(new));
+        prefix.is_some_and(|prefix| !prefix.is_empty() && prefix.bytes().all(|byte| byte == b'_'))
     }
 
     /// A database, a table, and what follows them.
@@ -165,14 +181,16 @@ impl Statement {
         }
     }
 
-    fn check_clause(&self, clause: &[Token], table: &Captured<'_>) -> Result<Option<(String, String)>, String> {
+    fn check_clause(&self, clause: &[Token], table: &Captured<'_>) -> Result<Option<(String, String)>, Unlogged> {
         let [verb, object, ..] = clause else { return Ok(None) };
         let has = |keyword| clause.iter().any(|token| token.is(keyword));
         let why = match verb {
             _ if verb.is("add") && cascades(clause) && !table.allows_cascades => "has got a foreign key that changes its rows",
-            _ if verb.is("drop|truncate|exchange") && object.is("partition") => "has lost a partition",
+            _ if verb.is("drop|truncate|exchange") && object.is("partition") => {
+                return Err((Truncated, "has lost a partition".to_owned()));
+            }
             _ if verb.is("discard|import") => "has got another tablespace",
-            _ if verb.is("rename") && !object.is("column|index|key") => "was renamed",
+            _ if verb.is("rename") && !object.is("column|index|key") => return Err((Dropped, "was renamed".to_owned())),
             _ if !verb.is("add|drop|rename|modify|change|alter|order") && sets_other_engine(clause) => "has got another engine",
             _ if verb.is("convert") && !self.is_strict => "was converted without a strict sql_mode",
             _ if !verb.is("drop|rename|modify|change") || object.is("index|key|primary|foreign|check|constraint") => {
@@ -185,17 +203,17 @@ impl Statement {
                 let definition = match rest {
                     _ if verb.is("modify") => rest,
                     [same, definition @ ..] if verb.is("change") && lower(same) == *name => definition,
-                    _ => return Err(format!("has lost its column '{name}'")),
+                    _ => return Err((Rewritten, format!("has lost its column '{name}'"))),
                 };
                 let new = Type::parse(definition);
-                return match Type::parse(&tokens(old)).fits(&new) && !has("as") {
-                    true if self.is_strict => Ok(Some((name.clone(), new.to_string()))),
-                    true => Err(format!("had its column '{name}' altered without a strict sql_mode")),
-                    false => Err(format!("had its column '{name}' altered from {old} to {new}, which may have changed values")),
-                };
+                &match Type::parse(&tokens(old)).fits(&new) && !has("as") {
+                    true if self.is_strict => return Ok(Some((name.clone(), new.to_string()))),
+                    true => format!("had its column '{name}' altered without a strict sql_mode"),
+                    false => format!("had its column '{name}' altered from {old} to {new}, which may have changed values"),
+                }
             }
         };
-        Err(why.to_owned())
+        Err((Rewritten, why.to_owned()))
     }
 }
 
@@ -272,11 +290,25 @@ impl Type {
 mod tests {
     use super::*;
 
-    fn check(sql: &str) -> Result<Retyped, String> {
+    fn check(sql: &str) -> Result<Retyped, Unlogged> {
         let types = [("n", "int"), ("s", "varchar(9)"), ("d", "decimal(9,2)"), ("e", "enum('a','b''')"), ("c", "datetime(3)")];
         let types = &types.map(|(name, kind)| (name.to_owned(), kind.to_owned())).into();
         let table = Captured { database: "shop", table: "t", ignores_case: false, allows_cascades: false, types };
         Statement::new(sql, "shop", true).check(&table)
+    }
+
+    #[test]
+    fn only_the_copy_of_a_migration_tool_continues_a_table() {
+        for (renames, change) in [
+            ("`shop`.`t` to `shop`.`_t_del`, `shop`.`_t_gho` to `shop`.`t`", Rewritten),
+            ("t TO _t_old, __t_new TO t", Rewritten),
+            ("t TO t_old, t_new TO t", Dropped),
+            ("t TO old, _at_gho TO t", Dropped),
+            ("t TO old, _t_gho TO other.t", Dropped),
+        ] {
+            let found = check(&format!("rename /* tool */ table {renames}"));
+            assert_eq!(found.map_err(|(change, _)| change), Err(change), "{renames}");
+        }
     }
 
     #[test]
@@ -320,7 +352,7 @@ mod tests {
             ("ALTER TABLE u EXCHANGE PARTITION p0 WITH TABLE t", "exchanged"),
             ("ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES u (id) ON DELETE SET NULL", "foreign key"),
         ] {
-            assert!(check(sql).is_err_and(|found| found.contains(why)), "{sql}: {:?}", check(sql));
+            assert!(check(sql).is_err_and(|(_, found)| found.contains(why)), "{sql}: {:?}", check(sql));
             sql.char_indices().for_each(|(end, _)| drop(check(&sql[..end])));
         }
     }

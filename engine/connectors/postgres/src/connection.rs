@@ -308,8 +308,11 @@ impl Connection {
 
     /// The cells of the last `DataRow`.
     pub fn cells(&self) -> PgResult<Row<'_>> {
-        let mut body = self.body();
-        (0..body.u16()?).map(|_| body.cell()).collect()
+        let (mut body, mut cells) = (self.body(), Row::new());
+        for _ in 0..body.u16()? {
+            cells.push(body.cell()?);
+        }
+        Ok(cells)
     }
 
     pub fn execute(&mut self, sql: &str) -> PgResult<()> {

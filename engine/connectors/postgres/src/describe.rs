@@ -5,8 +5,9 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::{TIME_DIGITS_MAX, timestamp, timestamp_ltz, with_time_digits};
-use tiderace_connect::connect::{ListedTable, Options, TableDescription, jdbc};
+use tiderace_connect::connect::{ListedTable, Options, ReadTable, TableChange, TableDescription, jdbc};
 
+use crate::cdc::{ONLY_OWN_ROWS, Offset};
 use crate::connection::{Connection, identifier, literal, parsed};
 use crate::fault::{PgResult, Stop};
 use crate::server::Server;
@@ -23,7 +24,7 @@ const ALL_TABLES: &str = "relkind IN ('r', 'p') AND NOT relispartition AND nspna
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')";
 
 /// Its fields are the columns of [`query`].
-type Row = [String; 14];
+type Row = [String; 15];
 
 pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     if let Some(list) = jdbc::for_mysql(options)?.and_then(|mysql| mysql.lister()) {
@@ -63,6 +64,24 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
     }
 }
 
+/// Also finds the tables that the user may no longer read.
+pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChange>> {
+    with_connection(&Server::of_capture(options)?, |connection| {
+        let change = |read: &ReadTable<'_>| {
+            let Some(table) = Offset::read(read.position, 0)?.and_then(|mut offset| offset.tables.pop()) else {
+                return Ok(TableChange::Unknown);
+            };
+            let (oid, schema, name) = (table.oid, literal(&table.schema), literal(&table.name));
+            let found = connection.rows::<0>(&format!(
+                "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
+                 WHERE c.oid = {oid} AND nspname = {schema} AND relname = {name} AND NOT relispartition"
+            ))?;
+            Ok(if found.is_empty() { TableChange::Dropped } else { TableChange::Kept })
+        };
+        tables.iter().map(change).collect()
+    })
+}
+
 fn with_connection<T>(server: &Server, work: impl FnOnce(&mut Connection) -> PgResult<T>) -> Result<T> {
     let never: Stop = Arc::new(|| false);
     let done = Connection::open(server, &never).and_then(|mut connection| {
@@ -78,6 +97,7 @@ fn query(condition: &str) -> String {
     format!(
         "WITH RECURSIVE chosen AS MATERIALIZED ( \
            SELECT c.oid, relnatts, relpersistence, nspname, relname, pg_table_is_visible(c.oid) AS is_visible, \
+             relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS has_children, \
              relreplident = 'f' AND (relkind <> 'p' OR \
              NOT EXISTS (SELECT FROM pg_partition_tree(c.oid) JOIN pg_class p ON p.oid = relid WHERE isleaf AND p.relreplident <> 'f') \
            ) AS logs_old_rows FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {condition}), \
@@ -87,7 +107,7 @@ fn query(condition: &str) -> String {
            UNION ALL SELECT rel, number, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
              greatest(modifier, typtypmod), dimensions + (typtype <> 'd')::int \
              FROM types JOIN pg_type t ON t.oid = kind WHERE {is_wrapper}) \
-         SELECT nspname, relname, is_visible, logs_old_rows, rel, relnatts, relpersistence, attname, \
+         SELECT nspname, relname, is_visible, logs_old_rows, rel, relnatts, relpersistence, has_children, attname, \
            CASE WHEN typnamespace = 'pg_catalog'::regnamespace THEN typname END, modifier, \
            CASE WHEN dimensions > 0 THEN greatest(dimensions, attndims) ELSE 0 END, attnotnull, attgenerated, \
            (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = rel AND contype = 'p' AND NOT condeferrable) \
@@ -118,7 +138,7 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         }
     }
     key.sort();
-    let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, ..] = &columns[0];
+    let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, has_children, ..] = &columns[0];
     let identity = [("tiderace.table-id", oid), ("tiderace.columns-ever", columns_ever)];
     let columns = Schema::new(fields).with_metadata(identity.map(|(key, value)| (key.to_owned(), value.clone())).into());
     let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(columns)));
@@ -128,6 +148,8 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
     if is_capture {
         description.unsupported = generated;
         table.options = vec![("schema-name".to_owned(), schema.clone()), ("table-name".to_owned(), name.clone())];
+        // Each child is listed as a table of its own.
+        table.options.extend((has_children == "t").then(|| (ONLY_OWN_ROWS.to_owned(), "true".to_owned())));
         if description.primary_key.is_empty() {
             description.notes.push("a snapshot needs a primary key that is not deferrable; add one".to_owned());
         } else if persistence != "p" {

@@ -57,6 +57,7 @@ impl Fault {
         Self::Refused { state: String::new(), message: why.to_string() }
     }
 
+    #[cold]
     pub fn protocol() -> Self {
         Self::refused("the response violates the PostgreSQL protocol")
     }

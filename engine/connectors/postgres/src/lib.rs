@@ -25,6 +25,6 @@ pub fn register(connectors: Connectors) -> Connectors {
         (OptionEffect::Location, &["database-name", "schema-name", "table-name"]),
         (OptionEffect::None, &["slot.name", "debezium.publication.name"]),
     ]);
-    let cdc = cdc.with_edit_rules(cdc_rules).listed_by(describe::list_captured);
+    let cdc = cdc.with_edit_rules(cdc_rules).listed_by(describe::list_captured).with_history(describe::history);
     connectors.with_connector(cdc).with_connector(jdbc::connector().listed_by(describe::list_jdbc))
 }

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use postgres_protocol::message::frontend;
+use tiderace_connect::socket::BatchingSocket;
 
 use crate::fault::{Fault, PgResult, TICK};
 use crate::message::Body;
@@ -101,14 +102,14 @@ impl<'a> Login<'a> {
         match answer {
             [b'S'] => {
                 self.progress = Progress::Handshake;
-                let stream = tls.connect(host, socket)?;
-                time_out(stream.get_ref(), TICK)?;
+                let stream = tls.connect(host, BatchingSocket::new(socket))?;
+                time_out(stream.get_ref().get_ref(), TICK)?;
                 (self.progress, self.end_point) = (Progress::Encrypted, tls::end_point(&stream));
                 Ok(Box::new(stream))
             }
             [b'N'] if tls.mode < Mode::Require => {
                 time_out(&socket, TICK)?;
-                Ok(Box::new(socket))
+                Ok(Box::new(BatchingSocket::new(socket)))
             }
             [b'N'] => Err(Fault::refused("the server does not support TLS, but sslmode requires it")),
             [b'E'] => Err(Fault::Unavailable("the server is not accepting connections".into())),

@@ -1,5 +1,7 @@
 //! The fields of a server's message, read in place.
 
+use tiderace_connect::format::scalar::text_of;
+
 use crate::fault::{Fault, PgResult};
 
 /// The unread part of a message.
@@ -32,10 +34,11 @@ impl<'a> Body<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
+    #[inline(always)]
     fn text(&mut self, length: usize) -> PgResult<&'a str> {
         let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::protocol)?;
         self.0 = rest;
-        std::str::from_utf8(first).map_err(|_| Fault::protocol())
+        text_of(first).ok_or_else(Fault::protocol)
     }
 
     /// A NUL-terminated string.
@@ -46,6 +49,7 @@ impl<'a> Body<'a> {
     }
 
     /// A length-prefixed string.
+    #[inline(always)]
     pub fn cell(&mut self) -> PgResult<Cell<'a>> {
         match self.u32()? {
             u32::MAX => Ok(None),

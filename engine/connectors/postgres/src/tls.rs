@@ -1,6 +1,7 @@
 //! TLS by OpenSSL, with the meanings that libpq gives to `sslmode`.
 
-use std::net::{IpAddr, TcpStream};
+use std::io::{Read, Write};
+use std::net::IpAddr;
 
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
@@ -143,7 +144,7 @@ impl Tls {
     }
 
     /// Runs the handshake on a socket whose server has agreed to it.
-    pub fn connect(&self, host: &str, socket: TcpStream) -> PgResult<SslStream<TcpStream>> {
+    pub fn connect<S: Read + Write>(&self, host: &str, socket: S) -> PgResult<SslStream<S>> {
         let failed = |e: ErrorStack| unusable("TLS", reason(&e));
         let mut context = SslContext::builder(SslMethod::tls_client()).map_err(failed)?;
         context.set_min_proto_version(Some(SslVersion::TLS1_2)).map_err(failed)?;
@@ -219,7 +220,7 @@ fn covers(name: &str, host: &str) -> bool {
 }
 
 /// The channel binding `tls-server-end-point` (RFC 5929); `None` if the certificate's signature names no hash function.
-pub fn end_point(stream: &SslStream<TcpStream>) -> Option<Vec<u8>> {
+pub fn end_point<S>(stream: &SslStream<S>) -> Option<Vec<u8>> {
     let certificate = stream.ssl().peer_certificate()?;
     let hash = match certificate.signature_algorithm().object().nid().signature_algorithms()?.digest {
         Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),

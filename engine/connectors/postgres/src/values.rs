@@ -61,9 +61,7 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         Kind::Timestamp(_, false) => column.append_text(text.strip_suffix("+00").unwrap_or(text), rules),
         Kind::Timestamp(_, true) if !text.ends_with("+00") => column.append_text(&format!("{text}Z"), rules),
         // As `bit(1)` is printed.
-        _ if *column.field.data_type() == DataType::Boolean && matches!(text, "0" | "1") => {
-            column.append_text(if text == "1" { "true" } else { "false" }, rules)
-        }
+        Kind::Bool(_) if matches!(text, "0" | "1") => column.append_text(if text == "1" { "true" } else { "false" }, rules),
         Kind::Bytes(_) => column.append_text(text, TextRules { raw_bytes: !text.starts_with(r"\x"), ..rules }),
         Kind::List { .. } => {
             // The array is prefixed with its bounds if they don't start at 1.

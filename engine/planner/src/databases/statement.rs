@@ -19,6 +19,7 @@ use crate::settings::roles::state_options;
 pub(crate) const BEHAVIOR: &str = "schema.change.behavior";
 pub(crate) const MYSQL_CDC: &str = "mysql-cdc";
 pub(crate) const POSTGRES_CDC: &str = "postgres-cdc";
+const TEXT_COLUMNS: &str = "columns.as-text";
 const TYPE_WIDENING: &str = "delta.enableTypeWidening";
 const COLUMN_MAPPING: &str = "delta.columnMapping.mode";
 const TABLE_PATH: &str = "table-path";
@@ -82,6 +83,7 @@ pub(crate) struct DatabaseCopy {
     sink_options: Options,
     included: Option<Regex>,
     excluded: Option<Regex>,
+    text_columns: Option<Regex>,
 }
 
 impl DatabaseCopy {
@@ -108,9 +110,13 @@ impl DatabaseCopy {
         };
         Ok(Self {
             source_options: of_catalog.overridden_by(&hint),
-            sink_options: Options::default().with(SCHEMA_EVOLUTION, "true").overridden_by(options).without(&[BEHAVIOR]),
+            sink_options: Options::default()
+                .with(SCHEMA_EVOLUTION, "true")
+                .overridden_by(options)
+                .without(&[BEHAVIOR, TEXT_COLUMNS]),
             included: clause.included.map(pattern).transpose()?,
             excluded: clause.excluded.map(pattern).transpose()?,
+            text_columns: options.parsed(TEXT_COLUMNS, "a regular expression for table.column", |text| whole(text).ok())?,
             source,
             target,
             kind,
@@ -160,14 +166,15 @@ impl DatabaseCopy {
     }
 
     /// The type by which the job knows a column. Text holds any value that the target has no type for.
-    pub(crate) fn declared_type(&self, of_source: String) -> String {
+    pub(super) fn declared_type(&self, table: &str, column: &str, of_source: String) -> String {
         let is_time = of_source.split(['<', '(', '>']).any(|word| word == "TIME");
         let is_text = match self.kind {
             TargetKind::Delta => is_time,
             TargetKind::Mysql => of_source.starts_with("ARRAY"),
             TargetKind::Iceberg | TargetKind::Postgres => false,
         };
-        if is_text { "STRING".to_owned() } else { of_source }
+        let is_chosen = self.text_columns.as_ref().is_some_and(|pattern| pattern.is_match(&format!("{table}.{column}")));
+        if is_text || is_chosen { "STRING".to_owned() } else { of_source }
     }
 
     /// Few readers open a Delta table whose columns may be widened, so its numbers get the widest types at once.
@@ -249,9 +256,13 @@ fn exact(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn pattern(text: &Ident) -> Result<Regex> {
+fn whole(pattern: &str) -> Result<Regex, regex::Error> {
     // Checked alone, as it could otherwise close the group.
-    Regex::new(&text.value).and_then(|_| Regex::new(&format!("^(?:{})$", text.value))).map_err(|error| {
+    Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")))
+}
+
+fn pattern(text: &Ident) -> Result<Regex> {
+    whole(&text.value).map_err(|error| {
         let why = error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
         Diagnostic::new(Code::InvalidArgument, format!("'{}' is not a regular expression: {why}", text.value))
             .at(span_of(text.span))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::statement::{BEHAVIOR, Behavior, DatabaseCopy};
-use crate::connect::ListedTable;
+use crate::connect::{ListedTable, TableChange};
 use crate::error::{Code, Diagnostic, Result};
 use tiderace_base::types::{data_type_name, time_digits};
 
@@ -16,6 +16,7 @@ const GONE_MAX: usize = 10_000;
 /// Keys in the metadata of a listed table's schema.
 const TABLE_ID: &str = "tiderace.table-id";
 const COLUMNS_EVER: &str = "tiderace.columns-ever";
+const DEFINED: &str = "tiderace.defined";
 /// How many tables a message names.
 const NAMED_MAX: usize = 5;
 
@@ -39,6 +40,8 @@ pub(super) struct CopiedTable {
     /// Where the database tells: the table's identity, and how many columns it has ever had.
     pub id: Option<String>,
     pub columns_ever: Option<String>,
+    /// Where it doesn't: when the table was created or altered.
+    pub defined: Option<String>,
     /// Dropped columns, which the target gets NULL for.
     pub cleared: Vec<(String, String)>,
     pub stage: Stage,
@@ -63,6 +66,18 @@ pub(crate) struct Consequences {
     pub ended: BTreeSet<String>,
     /// For the user.
     pub changes: Vec<String>,
+}
+
+/// Asks the source what has become of these tables since the checkpoint. Each has its name, and the columns that it has now.
+pub(crate) type AskHistory<'a> = &'a dyn Fn(Vec<(&str, Vec<&str>)>) -> Result<Vec<TableChange>>;
+
+impl CopiedTable {
+    /// Its name in patterns, given that in the target.
+    fn full_name(&self, name: &str) -> String {
+        let own = self.options.iter().find(|(key, _)| key == "table-name").map_or(name, |(_, own)| own);
+        let schema = name.strip_suffix(own).and_then(|rest| rest.strip_suffix('_'));
+        schema.map_or_else(|| name.to_owned(), |schema| format!("{schema}.{own}"))
+    }
 }
 
 impl CopiedDatabase {
@@ -96,6 +111,7 @@ impl DatabaseCopy {
         before: Option<&CopiedDatabase>,
         mut listed: Vec<ListedTable>,
         is_requested: &dyn Fn(&str) -> bool,
+        ask: AskHistory<'_>,
         out: &mut Consequences,
     ) -> Result<CopiedDatabase> {
         let old = |name: &str| before.and_then(|before| before.tables.get(name));
@@ -134,10 +150,12 @@ impl DatabaseCopy {
         }
         self.check(&now, &refused)?;
         let Some(before) = before else { return Ok(now) };
+        let is_requested = |name: &str| is_requested(&self.source.of(name)) || is_requested(&self.target.of(name));
+        let histories = self.histories(before, &now, &is_requested, ask)?;
+        let history = |name: &str| histories.get(name).copied().unwrap_or(TableChange::Unknown);
         for (name, table) in &mut now.tables {
-            let is_requested = is_requested(&self.source.of(name)) || is_requested(&self.target.of(name));
-            if let Some(change) = self.change(name, old(name), table, is_requested, out)? {
-                self.note(name, change, is_requested, out)?;
+            if let Some(change) = self.change(name, (old(name), table), history(name), is_requested(name), out)? {
+                self.note(name, change, is_requested(name), out)?;
             }
         }
         for (name, old) in &before.tables {
@@ -147,13 +165,41 @@ impl DatabaseCopy {
                 ..old.clone()
             });
             if old.stage == Stage::Copied {
-                let is_excluded = existing.contains(name);
+                let is_excluded = existing.contains(name) || !self.includes(&old.full_name(name));
+                if !is_excluded && !matches!(history(name), TableChange::Unknown | TableChange::Dropped) {
+                    let message = format!("table `{}` was not dropped, but can no longer be read", self.source.of(name));
+                    let hint = "grant SELECT on it again, or leave it out with EXCLUDING TABLE";
+                    return Err(Diagnostic::new(Code::CapturedTableChanged, message).at(self.span).hint(hint));
+                }
                 out.ended.insert(self.target.of(name));
                 out.resync.extend((self.behavior == Behavior::Evolve && !is_excluded).then(|| self.target.of(name)));
                 self.note(name, if is_excluded { "is no longer included" } else { "was dropped" }, is_excluded, out)?;
             }
         }
         Ok(now)
+    }
+
+    /// Asks about the tables whose targets could lose rows because of what a listing only suggests.
+    fn histories<'a>(
+        &self,
+        before: &'a CopiedDatabase,
+        now: &CopiedDatabase,
+        is_requested: &dyn Fn(&str) -> bool,
+        ask: AskHistory<'_>,
+    ) -> Result<BTreeMap<&'a str, TableChange>> {
+        let is_unclear = |name: &str, old: &CopiedTable| match now.tables.get(name) {
+            Some(new) => new.id.is_none() && (new.defined != old.defined || new.columns != old.columns),
+            None => self.behavior == Behavior::Evolve && self.includes(&old.full_name(name)),
+        };
+        let copied = before.tables.iter().filter(|(_, old)| old.stage == Stage::Copied);
+        let unclear = copied.filter(|(name, old)| is_unclear(name, old) && !is_requested(name));
+        let names = Vec::from_iter(unclear.map(|(name, _)| name.as_str()));
+        if names.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let columns = |name| now.tables.get(name).into_iter().flat_map(|new| &new.columns).map(|(column, _)| column.as_str());
+        let changes = ask(names.iter().map(|name| (*name, columns(*name).collect())).collect())?;
+        Ok(names.into_iter().zip(changes).collect())
     }
 
     fn check(&self, now: &CopiedDatabase, refused: &[String]) -> Result<()> {
@@ -175,18 +221,21 @@ impl DatabaseCopy {
         Err(Diagnostic::new(Code::CaptureNotSetUp, message).at(self.span).hint(hint))
     }
 
-    fn copied(&self, ListedTable { description, options, .. }: ListedTable) -> CopiedTable {
+    fn copied(&self, table: ListedTable) -> CopiedTable {
+        let (name, ListedTable { description, options, .. }) = (table.full_name(), table);
         let columns = description.schema.fields().iter().map(|field| {
             let digits = time_digits(field).map(|digits| format!("({digits})")).unwrap_or_default();
-            (field.name().clone(), self.declared_type(data_type_name(field.data_type()) + &digits))
+            (field.name().clone(), self.declared_type(&name, field.name(), data_type_name(field.data_type()) + &digits))
         });
-        let [id, columns_ever] = [TABLE_ID, COLUMNS_EVER].map(|key| description.schema.metadata().get(key).cloned());
+        let [id, columns_ever, defined] =
+            [TABLE_ID, COLUMNS_EVER, DEFINED].map(|key| description.schema.metadata().get(key).cloned());
         CopiedTable {
             columns: columns.collect(),
             key: description.primary_key,
             options,
             id,
             columns_ever,
+            defined,
             ..CopiedTable::default()
         }
     }
@@ -195,8 +244,8 @@ impl DatabaseCopy {
     fn change(
         &self,
         name: &str,
-        old: Option<&CopiedTable>,
-        new: &mut CopiedTable,
+        (old, new): (Option<&CopiedTable>, &mut CopiedTable),
+        history: TableChange,
         is_requested: bool,
         out: &mut Consequences,
     ) -> Result<Option<&'static str>> {
@@ -206,8 +255,9 @@ impl DatabaseCopy {
                 .at(self.span)
                 .hint(format!("{remedy} set 'resync.{name}' to any new text; or leave it out with EXCLUDING TABLE"))
         };
-        if old.stage != Stage::Copied || old.id != new.id {
-            if !is_requested && self.behavior != Behavior::Evolve {
+        let may_lose_rows = is_requested || self.behavior == Behavior::Evolve;
+        if old.stage != Stage::Copied || old.id != new.id || history == TableChange::Dropped {
+            if !may_lose_rows {
                 return Err(stop("was created again, but its target still has the rows from before", "to replace them,"));
             }
             out.resync.push(self.source.of(name));
@@ -224,7 +274,11 @@ impl DatabaseCopy {
         let mut earlier = old.columns.iter();
         let has_new_columns =
             new.columns_ever != old.columns_ever || !new.columns.iter().all(|column| earlier.any(|old| old == column));
-        if has_new_columns || new.options != old.options || new.cleared.iter().any(|column| !old.cleared.contains(column)) {
+        let has_new_values = history == TableChange::Rewritten || new.cleared.iter().any(|column| !old.cleared.contains(column));
+        if has_new_columns || has_new_values || new.options != old.options {
+            if history == TableChange::Truncated && !may_lose_rows {
+                return Err(stop("was truncated, but its target still has the rows from before", "to replace them,"));
+            }
             out.resync.push(self.source.of(name));
             return Ok(Some("was altered, and is read again"));
         }

@@ -25,6 +25,9 @@ pub(super) fn of_shape(plan: &JobPlan, old: &JobPlan) -> Option<Inherited> {
 
 /// `shape`, and the choices with which the operators of `plan` would fit their partners; `None` if it has made them already.
 pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) -> Option<Inherited> {
+    if groupings(&plan.stream).is_empty() && plan.stream.joins().is_empty() {
+        return None;
+    }
     let (new, partners) = pair(plan, old);
     let partner = |node: usize| match partners.get(&node)? {
         Partner::Own(from) | Partner::Shared(from) => Some(*from),

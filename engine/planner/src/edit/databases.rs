@@ -5,13 +5,14 @@ use std::fmt;
 
 use super::record::JobRecord;
 use super::{RestoreOptions, resync};
-use crate::connect::{ListedTable, Secrets};
+use crate::connect::{ListedTable, Position, ReadTable, Secrets, TableChange};
 use crate::databases::statement::DatabaseCopy;
 use crate::databases::tables::{Consequences, CopiedDatabases};
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::infer;
 use crate::job::JobPlan;
 use crate::job::planner::Planner;
+use crate::runtime::restore::StoredCheckpoint;
 
 /// Compares the tables that a job copies with those that its databases have now.
 #[derive(Clone)]
@@ -24,9 +25,22 @@ pub struct TableCheck {
 impl TableCheck {
     /// The first difference; the job must then start again. Does I/O, and fails if a database can't be asked.
     pub fn change(&self) -> Result<Option<String>> {
+        self.change_assuming(TableChange::Unknown)
+    }
+
+    /// Like [`Self::change`], but any DDL on a table counts, as it may be why the job has failed.
+    pub fn change_after_failure(&self) -> Result<Option<String>> {
+        self.change_assuming(TableChange::Rewritten)
+    }
+
+    /// Only a start asks for the history of tables.
+    fn change_assuming(&self, history: TableChange) -> Result<Option<String>> {
+        let ask = |tables: Vec<(&str, Vec<&str>)>| {
+            Ok(tables.iter().map(|(_, columns)| if columns.is_empty() { TableChange::Unknown } else { history }).collect())
+        };
         for copy in &self.copies {
             let (Some(before), mut found) = (self.databases.get(&copy.key()), Consequences::default()) else { continue };
-            let change = match copy.follow(Some(before), list(copy, &self.secrets)?, &|_| false, &mut found) {
+            let change = match copy.follow(Some(before), list(copy, &self.secrets)?, &|_| false, &ask, &mut found) {
                 Ok(now) => found.changes.into_iter().chain(now.warnings).find(|text| !before.warnings.contains(text)),
                 Err(error) => Some(error.message),
             };
@@ -70,13 +84,15 @@ impl Planner {
     }
 }
 
-/// The tables for a start of `job` from the checkpoint with this `record`, in which the `unpublished` sinks have output.
+/// The tables for a start of `job` from a `checkpoint`, in which the `unpublished` sinks have output.
 pub(super) fn follow_tables(
     job: &JobPlan,
-    record: Option<&JobRecord>,
+    checkpoint: Option<&StoredCheckpoint>,
     unpublished: &BTreeSet<String>,
     options: &RestoreOptions,
 ) -> Result<(CopiedDatabases, Consequences)> {
+    let record = checkpoint.and_then(StoredCheckpoint::record).map(JobRecord::decode).transpose()?;
+    let (record, secrets) = (record.as_ref(), &job.planner().secrets);
     let (mut stored, mut found) = (record.map(|record| record.databases.clone()).unwrap_or_default(), Consequences::default());
     if !options.lists_tables {
         return Ok((stored, found));
@@ -89,10 +105,14 @@ pub(super) fn follow_tables(
     for copy in &job.copies() {
         let mut before = stored.remove(&copy.key());
         before.iter_mut().for_each(|before| before.forget_dropped(copy, |sink| unpublished.contains(sink)));
-        let now = match (list(copy, &job.planner().secrets), before) {
+        let ask = |tables: Vec<(&str, Vec<&str>)>| {
+            history(copy, checkpoint, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
+        };
+        let now = list(copy, secrets).and_then(|listed| copy.follow(before.as_ref(), listed, &is_requested, &ask, &mut found));
+        let now = match (now, before) {
             // The job waits for the server, and then notices any change.
             (Err(Diagnostic { code: Code::SourceUnavailable, .. }), Some(before)) => before,
-            (listed, before) => copy.follow(before.as_ref(), listed?, &is_requested, &mut found)?,
+            (now, _) => now?,
         };
         databases.insert(copy.key(), now);
     }
@@ -101,4 +121,17 @@ pub(super) fn follow_tables(
 
 fn list(copy: &DatabaseCopy, secrets: &Secrets) -> Result<Vec<ListedTable>> {
     infer::list(&copy.source_options).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
+}
+
+fn history(
+    copy: &DatabaseCopy,
+    checkpoint: Option<&StoredCheckpoint>,
+    tables: Vec<(&str, Vec<&str>)>,
+) -> Result<Vec<TableChange>> {
+    let options = &copy.source_options;
+    let connector = options.connectors().require(options.required("connector")?)?;
+    let Some((history, checkpoint)) = connector.history().zip(checkpoint) else { return Ok(Vec::new()) };
+    let (positions, unread) = (checkpoint.first_positions()?, Position::new());
+    let read = |(name, columns)| ReadTable { name, columns, position: positions.get(&copy.source.of(name)).unwrap_or(&unread) };
+    history(options, &Vec::from_iter(tables.into_iter().map(read)))
 }

@@ -48,25 +48,32 @@ impl Entry {
 
 /// Makes ids that no operator has yet.
 #[derive(Default)]
-pub(super) struct Ids(BTreeSet<String>);
+pub(super) struct Ids {
+    taken: BTreeSet<String>,
+    /// By prefix, the last number that was tried.
+    numbers: BTreeMap<String, usize>,
+}
 
 impl Ids {
     pub(super) fn besides<'i>(taken: impl IntoIterator<Item = &'i String>) -> Self {
-        Self(taken.into_iter().cloned().collect())
+        Self { taken: taken.into_iter().cloned().collect(), numbers: BTreeMap::new() }
     }
 
     /// Such as `group-aggregate.1`.
     pub(super) fn next(&mut self, kind: &str) -> String {
         let words = kind.char_indices().flat_map(|(at, c)| (at > 0 && c.is_uppercase()).then_some('-').into_iter().chain([c]));
         let prefix = words.collect::<String>().to_lowercase();
-        let mut candidates = (1..).map(|number| format!("{prefix}.{number}"));
-        candidates.find(|id| self.0.insert(id.clone())).unwrap_or_default()
+        let last = self.numbers.entry(prefix.clone()).or_default();
+        let mut candidates = (*last + 1..).inspect(|number| *last = *number).map(|number| format!("{prefix}.{number}"));
+        candidates.find(|id| self.taken.insert(id.clone())).unwrap_or_default()
     }
 }
 
 pub(super) struct Outline<'j> {
     pub job: &'j JobPlan,
     entries: Vec<Option<Entry>>,
+    /// The nodes that write each table, in the order of the plan.
+    sinks: BTreeMap<String, Vec<usize>>,
 }
 
 impl<'j> Outline<'j> {
@@ -85,24 +92,28 @@ impl<'j> Outline<'j> {
     pub(super) fn new(job: &'j JobPlan, renamed: &BTreeMap<String, String>, assign: &mut dyn FnMut(&mut [Entry])) -> Self {
         let nodes = &job.stream.nodes;
         let (mut outputs, mut flows) = (outputs(nodes, renamed), vec![Flow::default(); nodes.len()]);
-        let mut outline = Self { job, entries: nodes.iter().map(|_| None).collect() };
+        let mut outline = Self { job, entries: nodes.iter().map(|_| None).collect(), sinks: BTreeMap::new() };
         for level in levels(nodes) {
             let (described, steps): (Vec<usize>, Vec<usize>) = level.into_iter().partition(|at| has_descriptor(&nodes[*at].op));
-            let (mut tables, mut operators) = (Vec::new(), Vec::new());
+            let (mut tables, mut operators) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
             for at in described {
                 let Described::Node(descriptor) = describe(job, at, &flows) else { continue };
                 let mut entry = outline.new_entry(at, *descriptor, std::mem::take(&mut outputs[at]));
                 match entry.descriptor.class {
                     Class::Source | Class::Sink => {
-                        name_table(&mut entry, &tables);
-                        tables.push(entry);
+                        let of_table = tables.entry(entry.descriptor.table.clone()).or_default();
+                        name_table(&mut entry, of_table);
+                        of_table.push(entry);
                     }
                     _ => operators.push(entry),
                 }
             }
             assign(&mut operators);
-            for entry in tables.into_iter().chain(operators) {
+            for entry in tables.into_values().flatten().chain(operators) {
                 let at = entry.node;
+                if let (Class::Sink, Some(table)) = (entry.descriptor.class, &entry.descriptor.table) {
+                    outline.sinks.entry(table.clone()).or_default().push(at);
+                }
                 flows[at] = entry.descriptor.output(at, &entry.id, &nodes[at]);
                 outline.entries[at] = Some(entry);
             }
@@ -150,8 +161,7 @@ impl<'j> Outline<'j> {
     }
 
     pub(super) fn sinks_of<'s>(&'s self, table: &'s str) -> impl Iterator<Item = &'s Entry> {
-        self.entries()
-            .filter(move |entry| entry.descriptor.class == Class::Sink && entry.descriptor.table.as_deref() == Some(table))
+        self.sinks.get(table).into_iter().flatten().map(|at| self.entry(*at))
     }
 
     /// The columns of sinks and views that are computed from a call of `entry`, as table and column.
@@ -183,14 +193,14 @@ impl<'j> Outline<'j> {
     }
 }
 
-/// Sources and sinks are named after their tables.
+/// Sources and sinks are named after their tables. The `earlier` entries have the same table.
 fn name_table(entry: &mut Entry, earlier: &[Entry]) {
     let table = name(entry.descriptor.table.as_deref().unwrap_or_default());
     if entry.descriptor.class == Class::Source {
         entry.id = table;
         return;
     }
-    let same_table = || earlier.iter().filter(|other| other.descriptor.table == entry.descriptor.table && !other.is_repeated);
+    let same_table = || earlier.iter().filter(|other| !other.is_repeated);
     let twin = same_table().find(|other| entry.upstream[0].is_empty() && other.text == entry.text);
     (entry.id, entry.is_repeated) = match (twin, same_table().count()) {
         (Some(twin), _) => (twin.id.clone(), true),

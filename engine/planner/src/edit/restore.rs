@@ -35,15 +35,19 @@ impl Planner {
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(copying) = fresh.as_ref().ok().filter(|fresh| !fresh.copies().is_empty()) else {
-            return self.plan_for_state(sql, fresh, stored, options, BTreeSet::new());
+            return self.plan_for_state(sql, Box::new(|| fresh), stored, options, BTreeSet::new());
         };
-        let record = stored.and_then(StoredCheckpoint::record).map(JobRecord::decode).transpose()?;
-        let (databases, found) = follow_tables(copying, record.as_ref(), &stored.map(unpublished).unwrap_or_default(), options)?;
+        let (databases, found) = follow_tables(copying, stored, &stored.map(unpublished).unwrap_or_default(), options)?;
         let (mut planner, mut options) = (self.clone(), options.clone());
         planner.databases = databases;
         let id = format!("tables at checkpoint {}", stored.map_or(0, StoredCheckpoint::version));
         options.resync.extend(found.resync.into_iter().map(|table| ResyncRequest::new(Some(&table), &id)));
-        let mut restore = planner.plan_for_state(sql, planner.plan(sql), stored, &options, found.ended)?;
+        let mut restore = std::thread::scope(|scope| {
+            // The job is stopped meanwhile, so the new tables are planned beside the old ones.
+            let thread = std::thread::Builder::new().spawn_scoped(scope, || planner.plan(sql)).map_err(Diagnostic::internal)?;
+            let fresh = || thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            planner.plan_for_state(sql, Box::new(fresh), stored, &options, found.ended)
+        })?;
         restore.changes = found.changes;
         Ok(restore)
     }
@@ -52,13 +56,13 @@ impl Planner {
     fn plan_for_state(
         &self,
         sql: &str,
-        fresh: Result<JobPlan, Diagnostics>,
+        fresh: Box<dyn FnOnce() -> Result<JobPlan, Diagnostics> + '_>,
         stored: Option<&StoredCheckpoint>,
         options: &RestoreOptions,
         ended: BTreeSet<String>,
     ) -> Result<RestorePlan, Diagnostics> {
         let Some(checkpoint) = stored else {
-            let mut plan = fresh?;
+            let mut plan = fresh()?;
             // Sizes count only here, where one process decides for all workers and the record stores the outcome.
             let table_rows = plan.measure_joined_tables();
             if !table_rows.is_empty() {
@@ -86,11 +90,11 @@ impl Planner {
                 facts.former_targets.clone_from(&record.former_targets);
                 facts.resynced.clone_from(&record.resynced);
                 match record.plan(self) {
-                    Ok(job) => self.edit(sql, fresh, OldJob { job, ids: record.ids() }, &facts)?,
-                    Err(errors) => self.without_old_plan(sql, fresh, &record, &facts, &errors)?,
+                    Ok(job) => self.edit(sql, fresh(), OldJob { job, ids: record.ids() }, &facts)?,
+                    Err(errors) => self.without_old_plan(sql, fresh(), &record, &facts, &errors)?,
                 }
             }
-            None => self.without_record(sql, fresh, checkpoint, options.previous.as_ref(), &facts)?,
+            None => self.without_record(sql, fresh(), checkpoint, options.previous.as_ref(), &facts)?,
         };
         restore.migration.skips_downtime = restore.plan.settings.joins.skips_downtime.unwrap_or(options.is_savepoint);
         if checkpoint.is_finished() {

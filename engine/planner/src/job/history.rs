@@ -80,7 +80,8 @@ impl JobPlan {
 
     fn previous(&self, program: Option<&dyn Program>) -> Option<(&Self, bool)> {
         let History { planner, sql, since, previous, .. } = &self.history;
-        let latest = since.previous()?;
+        // No release could copy a database, and its many tables are slow to plan.
+        let latest = since.previous().filter(|_| self.copies().is_empty())?;
         let plan_in = |version: PlanVersion| {
             let (rules, program) = (LogicalRules::for_comparison(version), program.or(planner.own_program()));
             let plan = statements::plan_script(sql, planner, program, &Trace::default(), rules).ok()?.1.ok()?;

@@ -28,7 +28,11 @@ pub fn span(name: &ObjectName) -> Option<Span> {
 /// Whether `ident` may mean `name`.
 #[must_use]
 pub fn matches(ident: &Ident, name: &str) -> bool {
-    ident.value == name || (ident.quote_style.is_none() && ident.value.to_lowercase() == name.to_lowercase())
+    match ident.quote_style {
+        Some(_) => ident.value == name,
+        None if ident.value.is_ascii() && name.is_ascii() => ident.value.eq_ignore_ascii_case(name),
+        None => ident.value.to_lowercase() == name.to_lowercase(),
+    }
 }
 
 /// Resolves an identifier in `names`: the exact match, or else the only case-insensitive one. `None` if missing or ambiguous.

@@ -275,8 +275,8 @@ impl Namespaces {
         }
         let (database, table) = (self.database_of(name)?, names::last(name));
         self.flatten(database, name);
-        let declared = names::last_ident(name).and_then(|flat| names::position(flat, self.declared.keys().map(String::as_str)));
-        let is_stored = declared.and_then(|at| self.declared.values().nth(at).copied());
+        let similar = || names::last_ident(name).and_then(|flat| names::position(flat, self.declared.keys().map(String::as_str)));
+        let is_stored = self.declared.get(&names::last(name)).or_else(|| self.declared.values().nth(similar()?)).copied();
         let sql_name = self.sql_name(database, &table);
         let arguments = match (&self.catalogs[database.catalog].kind, access, is_stored) {
             (CatalogType::Iceberg(_) | CatalogType::Jdbc(_) | CatalogType::Capture(_), Access::Drop, None | Some(true)) => {

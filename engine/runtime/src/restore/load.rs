@@ -1,5 +1,6 @@
 //! Loads a stored core's state outside a running job.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use tiderace_storage::{Shard, read_checkpoint};
@@ -114,6 +115,12 @@ impl CoreImage {
 }
 
 impl StoredCheckpoint {
+    /// The positions on the first core, which reads the logs of databases, by the names of their nodes.
+    #[doc(hidden)]
+    pub fn first_positions(&self) -> Result<BTreeMap<String, Position>> {
+        Ok(states(self.note(0)?).into_iter().map(|state| (state.name, state.position)).collect())
+    }
+
     /// Loads one core after the other, and calls `visit` for each node of `graph`, the plan that wrote the checkpoint.
     pub fn visit(&self, graph: &Graph, scratch: &Scratch, visit: &mut dyn FnMut(StoredNode<'_>) -> Result<()>) -> Result<()> {
         for core in 0..self.shape().cores {

@@ -279,6 +279,96 @@ fn postgres_tables_and_columns_are_known_by_identity() {
 }
 
 #[test]
+fn the_log_tells_a_migrated_mysql_table_from_a_new_one() {
+    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    // The catalog has the time of a table's definition in whole seconds.
+    let at = |second: u32, sql: &str| source.sql(&format!("SET timestamp = {}; {sql}", 1_700_000_000 + second));
+    at(0, "CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10)");
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "TABLE 't'")));
+    let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
+    let (mut job, rows) = (start(), || in_lake(&site, "ice/copy/t", "id, v"));
+    job.until("the copy", || rows() == ["1|10"]);
+    at(1, "CREATE TABLE _t_gho LIKE t; INSERT INTO _t_gho VALUES (1, 11); RENAME TABLE t TO _t_del, _t_gho TO t");
+    job.until("the swapped table", || rows() == ["1|11"]);
+    at(2, "ALTER TABLE t DROP v, ADD v INT DEFAULT 12");
+    job.until("the new column", || rows() == ["1|12"]);
+    job.stop();
+
+    at(3, "TRUNCATE t; ALTER TABLE t ADD w INT");
+    start().fails_with(&["was truncated", "resync.t"]);
+    at(4, "DROP TABLE t; CREATE TABLE t (id INT PRIMARY KEY, v INT, x INT); INSERT INTO t VALUES (2, 20, 0)");
+    start().fails_with(&["was created again", "resync.t"]);
+    assert_eq!(rows(), ["1|12"]);
+    site.start("resync state t").succeeds();
+    start().until("the new table", || rows() == ["2|20"]);
+}
+
+#[test]
+fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
+    let Some(mysql) = Server::mysql() else { return };
+    for (source, revoke, grant) in [
+        (mysql, "GRANT SELECT ON a TO reader; REVOKE ALL ON shop.* FROM reader", "GRANT SELECT ON b TO reader"),
+        (
+            Server::postgres(),
+            "GRANT SELECT ON a TO cdc; REVOKE pg_read_all_data FROM cdc; ALTER ROLE cdc NOSUPERUSER",
+            "ALTER ROLE cdc SUPERUSER",
+        ),
+    ] {
+        let site = Site::new();
+        source.sql("CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO b VALUES (1)");
+        let copy = source.copy("x", "ice.copy WITH ('schema.change.behavior' = 'evolve')", "ALL TABLES");
+        site.write_sql("job", &format!("{LAKES} {copy}"));
+        let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
+        let (mut job, rows) = (start(), || in_lake(&site, "ice/copy/b", "id"));
+        job.until("the copy", || rows() == ["1"]);
+        source.sql(revoke);
+        job.fails_with(&["`x.shop.b` was not dropped", "grant SELECT"]);
+        assert_eq!(rows(), ["1"]);
+        source.sql(&format!("INSERT INTO b VALUES (2); {grant}"));
+        let mut job = start();
+        job.until("the next row", || rows() == ["1", "2"]);
+        source.sql("DROP TABLE b");
+        job.until("the drop", || rows().is_empty());
+    }
+}
+
+#[test]
+fn inherited_tables_odd_names_and_infinite_values_are_copied() {
+    let (source, site) = (Server::postgres(), Site::new());
+    source.sql(
+        r#"CREATE TABLE parent (id int PRIMARY KEY, "valid to" date, a int, b int);
+           CREATE TABLE "a.child" (PRIMARY KEY (id)) INHERITS (parent);
+           INSERT INTO parent VALUES (1, 'infinity', 1, 2); INSERT INTO "a.child" VALUES (2, '2027-01-02', 3, 4)"#,
+    );
+    let target = "delta.copy WITH ('table-path' = 'delta', 'columns.as-text' = 'parent.valid.*')";
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", target, "ALL TABLES")));
+    let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
+    let rows = || ["parent", "a+2E+child"].map(|table| in_lake(&site, &format!("delta/{table}"), r#""valid to", a, b"#));
+    job.until("the copy", || rows() == [["infinity|1|2"], ["2027-01-02|3|4"]]);
+    source.sql("UPDATE parent SET a = a + 10");
+    job.until("the update", || rows() == [["infinity|11|2"], ["2027-01-02|13|4"]]);
+    source.sql(
+        "BEGIN; ALTER TABLE parent RENAME a TO c; ALTER TABLE parent RENAME b TO a; ALTER TABLE parent RENAME c TO b; COMMIT",
+    );
+    job.until("the swapped names", || rows() == [["infinity|2|11"], ["2027-01-02|4|13"]]);
+}
+
+/// With more than eight sources, a delivery of the snapshot has several chunks, and the last one fewer.
+#[test]
+fn the_snapshots_of_many_tables_are_whole() {
+    let (source, site) = (Server::postgres(), Site::new());
+    let sizes = Vec::from_iter((0..17).map(|at| if at == 5 { 9000 } else { at + 1 }));
+    let create =
+        |rows| format!("CREATE TABLE t{rows} (id int PRIMARY KEY); INSERT INTO t{rows} SELECT generate_series(1, {rows});");
+    source.sql(&String::from_iter(sizes.iter().map(create)));
+    site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+    let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
+    for rows in sizes {
+        job.until("the copy", || in_lake(&site, &format!("ice/copy/t{rows}"), "id").len() == rows);
+    }
+}
+
+#[test]
 fn mistakes_are_found_without_a_server() {
     let site = Site::new();
     let login = "'hostname' = '127.0.0.1', 'username' = 'u'";

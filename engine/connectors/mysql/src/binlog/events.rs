@@ -5,7 +5,7 @@ use std::io::Read;
 use tiderace_base::error::{Code, Diagnostic};
 use uuid::Uuid;
 
-use crate::client::{Attempt, Connection, Cursor, Fault, PACKET_BYTES_MAX};
+use crate::client::{Attempt, Connection, Cursor, Fault, PACKET_BYTES_MAX, Server};
 use crate::gtid::{Gtid, GtidSet};
 use crate::options::Settings;
 
@@ -43,14 +43,14 @@ pub fn end_of_log<'a>(connection: &mut Connection, tables: impl Iterator<Item = 
 }
 
 /// Asks for all transactions but `gtids`.
-pub fn request(connection: &mut Connection, settings: &Settings, gtids: &GtidSet) -> Attempt<()> {
+pub fn request(connection: &mut Connection, server: &Server, own_id: Option<u32>, gtids: &GtidSet) -> Attempt<()> {
     // With a UUID of its own, no connection ends another that has the same id.
-    let (uuid, period) = (Uuid::new_v4(), settings.server.heartbeat.as_nanos());
+    let (uuid, period) = (Uuid::new_v4(), server.heartbeat.as_nanos());
     connection.execute(&format!(
         "SET @master_binlog_checksum = 'NONE', @master_heartbeat_period = {period}, @slave_uuid = '{uuid}', \
          @source_binlog_checksum = 'NONE', @source_heartbeat_period = {period}, @replica_uuid = '{uuid}'"
     ))?;
-    let (id, gtids) = (settings.server_id.unwrap_or(uuid.as_fields().0 | 1 << 31), gtids.encode());
+    let (id, gtids) = (own_id.unwrap_or(uuid.as_fields().0 | 1 << 31), gtids.encode());
     let (flags, no_file, start) = (BY_GTIDS.to_le_bytes(), [0; 4], 4_u64.to_le_bytes());
     let length = (gtids.len() as u32).to_le_bytes();
     connection.command(DUMP_COMMAND, &[&flags[..], &id.to_le_bytes(), &no_file, &start, &length, &gtids].concat())

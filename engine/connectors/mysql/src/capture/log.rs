@@ -86,7 +86,7 @@ pub fn follow(
 ) -> Attempt<()> {
     let charsets = charsets(&mut connection)?;
     let gtids = capture.log.as_ref().map(|log| log.gtids.clone()).unwrap_or_default();
-    request(&mut connection, &capture.settings, &gtids)?;
+    request(&mut connection, &capture.settings.server, capture.settings.server_id, &gtids)?;
     let (end, counts) = (catch_up.as_ref().map(|catch_up| catch_up.end), vec![0; capture.tables.len()]);
     let (mut events, (maps, transaction, touched, row)) = (Events::default(), Default::default());
     let has_partial = capture.tables.iter().any(|table| !table.offset.partial.is_empty());
@@ -178,7 +178,7 @@ impl Log<'_, '_> {
         let statement = Statement::new(sql, &String::from_utf8_lossy(database), is_strict);
         for at in Vec::from_iter((0..self.counts.len()).filter(|at| !self.is_left_to_snapshot(*at))) {
             let table = &mut self.capture.tables[at];
-            for (name, kind) in statement.check(&table.captured(self.variables)).map_err(|why| table.changed(&why))? {
+            for (name, kind) in statement.check(&table.captured(self.variables)).map_err(|(_, why)| table.changed(&why))? {
                 table.offset_mut().types.insert(name, kind);
             }
         }

@@ -90,6 +90,7 @@ impl Capture {
                 refusals = 0;
             }
             match outcome {
+                Err(_) if self.monitor.is_cancelled() => return Err(Fault::Cancelled),
                 // A server that has never answered is more likely a mistake than an outage.
                 Err(Fault::Unavailable(why)) if self.has_connected => self.retry(&why)?,
                 Err(Fault::LogUnreadable(why)) if refusals < LOG_REFUSALS_MAX => {

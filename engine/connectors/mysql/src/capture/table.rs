@@ -71,7 +71,7 @@ impl Table {
 
     pub(super) fn captured(&self, variables: &Variables) -> Captured<'_> {
         let Settings { database, table, allows_cascades, .. } = &*self.settings;
-        let ignores_case = variables.get("lower_case_table_names") != "0";
+        let ignores_case = variables.ignores_case();
         Captured { database, table, ignores_case, allows_cascades: *allows_cascades, types: &self.offset.types }
     }
 

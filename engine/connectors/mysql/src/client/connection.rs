@@ -6,6 +6,7 @@ use std::sync::Arc;
 use openssl::ssl::HandshakeError;
 use openssl::x509::X509VerifyResult;
 use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::socket::BatchingSocket;
 
 use super::socket::Socket;
 use super::{Attempt, CA, Cursor, Fault, Monitor, Server, TLS_MODE, login};
@@ -34,7 +35,7 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(server: &Server, monitor: &Arc<Monitor>) -> Attempt<Self> {
-        let mut connection = login::log_in(Self::over(Box::new(Socket::open(server, monitor)?), 0), server)?;
+        let mut connection = login::log_in(Self::over(Box::new(BatchingSocket::new(Socket::open(server, monitor)?)), 0), server)?;
         connection.execute(SESSION).map(|()| connection)
     }
 

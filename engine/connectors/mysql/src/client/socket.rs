@@ -25,7 +25,7 @@ pub struct Monitor {
 
 impl Monitor {
     pub fn of(run: &JobRun) -> Self {
-        Self { run: Some(run.clone()), ..Self::default() }
+        Self { run: Some(run.without_sinks()), ..Self::default() }
     }
 
     pub fn cancel(&self) {

@@ -218,7 +218,7 @@ impl Capture {
 }
 
 fn reads_the_same(a: &Offset, b: &Offset) -> bool {
-    a.tables.iter().zip(&b.tables).all(|(a, b)| a.read == b.read)
+    a.tables.iter().map(|table| (table.member, &table.read)).eq(b.tables.iter().map(|table| (table.member, &table.read)))
 }
 
 impl Lane {
@@ -250,20 +250,24 @@ impl Lane {
             return members.map(|_| Delivery { rows: Vec::new(), entries: Vec::new(), phase }).collect();
         };
         let (phase, mut rows) = (offset.log.phase, rows.into_iter());
-        let with_tables = match &mut self.offset {
-            Some(last) if !has_new_tables && last.log.phase == phase && reads_the_same(last, offset) => {
+        // Only the sources whose tables differ store them, as a snapshot changes one of perhaps hundreds.
+        let mut with_tables = vec![false; members.len()];
+        match &mut self.offset {
+            Some(last) if last.log.phase == phase && reads_the_same(last, offset) => {
                 last.log = offset.log;
-                last.tables.iter_mut().zip(&offset.tables).for_each(|(last, table)| last.checksum = table.checksum);
-                false
+                for (last, table) in last.tables.iter_mut().zip(&offset.tables) {
+                    last.checksum = table.checksum;
+                    if has_new_tables && last != table {
+                        (*last, with_tables[table.member]) = (table.clone(), true);
+                    }
+                }
             }
             last => {
                 *last = Some(offset.clone());
-                true
+                with_tables.fill(true);
             }
-        };
-        let delivery =
-            |member| Delivery { rows: rows.next().unwrap_or_default(), entries: offset.entries(member, with_tables), phase };
-        members.map(delivery).collect()
+        }
+        offset.entries(&with_tables).map(|entries| Delivery { rows: rows.next().unwrap_or_default(), entries, phase }).collect()
     }
 
     /// Opens the replication connection, and checks that the server has all changes that the lane needs.

@@ -315,7 +315,8 @@ fn uncaptured<'a>(
     tree.iter().filter(|_| !settings.ignores_unlogged).filter_map(|(oid, Relative { name, is_partition, is_logged, .. })| {
         if !is_partition && !tables.iter().any(|other| other.member == table.member && other.oid == *oid) {
             let problem = format!("has the inheriting table {name}, whose rows are not captured");
-            return Some((*oid, problem, "make 'table-name' a regular expression that matches both"));
+            let remedy = "make 'table-name' a regular expression that matches both";
+            return (!settings.omits_children).then_some((*oid, problem, remedy));
         }
         let problem = || format!("has rows in {name}, which is unlogged or foreign");
         (!is_logged && settings.start != Start::Snapshot).then(|| (*oid, problem(), "run ALTER TABLE … SET LOGGED"))

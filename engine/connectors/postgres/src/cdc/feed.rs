@@ -32,7 +32,7 @@ impl Feed {
     }
 
     pub fn begin(&self, run: &JobRun) {
-        *self.run.lock().unwrap_or_else(PoisonError::into_inner) = run.clone();
+        *self.run.lock().unwrap_or_else(PoisonError::into_inner) = run.without_sinks();
         self.checkpointed.store(0, Ordering::Release);
     }
 

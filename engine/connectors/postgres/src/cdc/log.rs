@@ -249,42 +249,47 @@ impl Log {
         if !is_upsert && (change.lacks_old || change.old.as_ref().is_some_and(is_padded)) {
             return Err(partial(table, self.version, "its old row"));
         }
-        let values = |tuple: &Tuple<'a>| -> PgResult<Tuple<'a>> {
+        // Adds a tuple's cells to `row`, and returns those that are unknown.
+        let select = |tuple: &Option<Tuple<'a>>, row: &mut Row<'a>| -> PgResult<SmallVec<[usize; 4]>> {
+            let mut unknown = SmallVec::new();
+            let Some(tuple) = tuple.as_deref() else { return Ok(unknown) };
             // A value that wasn't sent is never NULL; NULL here marks the columns that an old key omits.
             let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
-            indexes.iter().map(|at| Ok(tuple.get(*at).ok_or_else(Fault::protocol)?.or_else(|| of_old(*at)))).collect()
+            for at in indexes {
+                let value = tuple.get(*at).ok_or_else(Fault::protocol)?.or_else(|| of_old(*at));
+                if value.is_none() {
+                    unknown.push(row.len());
+                }
+                row.push(value.flatten());
+            }
+            Ok(unknown)
         };
-        let (mut old, new) = (change.old.as_ref().map(values).transpose()?, change.new.as_ref().map(values).transpose()?);
-        let key = settings.read.len();
-        if is_upsert && old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| old[key..] == new[key..]) {
-            old = None;
-        }
+        let (mut old, mut new, key) = (Row::new(), Row::new(), settings.read.len());
+        let (unknown, mut unchanged) = (select(&change.old, &mut old)?, select(&change.new, &mut new)?);
+        let retracts = change.old.is_some() && !(is_upsert && change.new.is_some() && old[key..] == new[key..]);
         let is_insert = change.old.is_none() && !change.lacks_old;
-        let replaces = !is_insert && old.is_none();
-        let mut unchanged: SmallVec<[usize; 4]> =
-            new.iter().flatten().enumerate().filter(|(_, value)| value.is_none()).map(|(at, _)| at).collect();
+        let replaces = !is_insert && !retracts;
         let lacks_value = || partial(table, self.version, "a TOASTed value that the update did not change");
-        if old.iter().flatten().any(Option::is_none) || unchanged.iter().any(|at| !is_upsert || *at >= key) {
+        if retracts && !unknown.is_empty() || unchanged.iter().any(|at| !is_upsert || *at >= key) {
             return Err(lacks_value());
         }
         // The job's state has the missing values only under the old key.
         let mut fetched = None;
         let is_in_state = || replaces && settings.origins.contains(&Origin::Unchanged);
         if !unchanged.is_empty() && !is_in_state() {
-            let key: Vec<&str> = new.iter().flat_map(|new| &new[key..]).filter_map(|value| value.flatten()).collect();
+            let key: Vec<&str> = new[key..].iter().flatten().copied().collect();
             fetched = Some(fetch(&mut self.sql, (settings, table), &key, transaction.xid, &self.stop)?.ok_or_else(lacks_value)?);
             unchanged.clear();
         }
-        if let Some(old) = old {
-            let cells: Row<'_> = old.iter().map(|value| value.flatten()).collect();
-            self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &cells)?;
+        if retracts {
+            self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &old)?;
         }
-        let cells: Row<'_> = match (&fetched, new) {
-            (Some(fetched), _) => fetched.iter().map(Option::as_deref).collect(),
-            (None, Some(new)) => new.iter().map(|value| value.flatten()).collect(),
-            (None, None) => return Ok(()),
-        };
-        self.add(Head { table: index, transaction, weight: 1, unchanged, replaces }, &cells)
+        let head = Head { table: index, transaction, weight: 1, unchanged, replaces };
+        match fetched {
+            Some(fetched) => self.add(head, &fetched.iter().map(Option::as_deref).collect::<Row<'_>>()),
+            None if change.new.is_some() => self.add(head, &new),
+            None => Ok(()),
+        }
     }
 
     fn add(&mut self, head: Head, cells: &[Cell<'_>]) -> PgResult<()> {

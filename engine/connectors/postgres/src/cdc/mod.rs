@@ -40,9 +40,10 @@ use tiderace_connect::connect::{
 
 use feed::Feed;
 use group::{Group, Seat};
-use offset::{LogOffset, Offset};
+use offset::LogOffset;
+pub use offset::Offset;
+pub use options::{ONLY_OWN_ROWS, RUNTIME_OPTIONS, is_upsert};
 use options::{Origin, Settings, Start};
-pub use options::{RUNTIME_OPTIONS, is_upsert};
 use reader::Reader;
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {

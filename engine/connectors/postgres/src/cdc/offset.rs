@@ -185,16 +185,19 @@ impl Offset {
         BTreeSet::from_iter(self.tables.iter().map(|table| table.member)).len() < members
     }
 
-    /// The entries of one source's position.
-    pub fn entries(&self, member: usize, with_tables: bool) -> Vec<(u64, Value)> {
-        let tables: Vec<_> = self.tables.iter().filter(|table| table.member == member).collect();
-        let mut log = json!(self.log);
-        log[CHECKSUMS] = tables.iter().map(|table| table.checksum).collect();
-        let mut entries = vec![(LOG, log)];
-        if with_tables {
-            entries.extend([(VERSION, json!(LAYOUT)), (TABLES, json!(tables))]);
-        }
-        entries
+    /// The entries of each source's position.
+    pub fn entries(&self, with_tables: &[bool]) -> impl Iterator<Item = Vec<(u64, Value)>> {
+        let (log, mut members) = (json!(self.log), vec![Vec::new(); with_tables.len()]);
+        self.tables.iter().for_each(|table| members[table.member].push(table));
+        members.into_iter().zip(with_tables).map(move |(tables, with_tables)| {
+            let mut log = log.clone();
+            log[CHECKSUMS] = tables.iter().map(|table| table.checksum).collect();
+            let mut entries = vec![(LOG, log)];
+            if *with_tables {
+                entries.extend([(VERSION, json!(LAYOUT)), (TABLES, json!(tables))]);
+            }
+            entries
+        })
     }
 }
 

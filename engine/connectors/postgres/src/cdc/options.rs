@@ -25,6 +25,7 @@ pub const ACCEPT_PUBLICATION: &str = "scan.accept-publication-change";
 pub const ACCEPT_CHANGE: &str = "scan.accept-change";
 pub const IGNORE_UNLOGGED: &str = "scan.ignore-unlogged-changes";
 pub const IGNORE_REWRITTEN: &str = "scan.ignore-rewritten-columns";
+pub const ONLY_OWN_ROWS: &str = "scan.only-own-rows";
 const BINDING: &str = "debezium.database.channelBinding";
 
 pub const OPTIONS: &[OptionSpec] = &[
@@ -50,6 +51,8 @@ pub const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(IGNORE_UNLOGGED, Bool).default("false")
         .doc("Continue when rows enter or leave the table without being logged: partitions that are dropped, truncated, detached, \
          attached or unlogged, and child tables."),
+    OptionSpec::new(ONLY_OWN_ROWS, Bool).default("false")
+        .doc("Read a table without the rows of the tables that inherit from it, as `FROM ONLY` does."),
     OptionSpec::new(IGNORE_REWRITTEN, Bool).default("false")
         .doc("Continue without checking the rows when `ALTER TABLE` rewrites a column. Values that a `USING` clause changed stay wrong."),
     OptionSpec::new("scan.incremental.snapshot.enabled", Choice(&["true"])).default("true").doc("Snapshots always resume from the last checkpoint."),
@@ -99,6 +102,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     ACCEPT_PUBLICATION,
     ACCEPT_CHANGE,
     IGNORE_UNLOGGED,
+    ONLY_OWN_ROWS,
     IGNORE_REWRITTEN,
 ];
 
@@ -148,6 +152,7 @@ pub struct Settings {
     pub accepted_publication: Option<String>,
     pub accepted_changes: Vec<String>,
     pub ignores_unlogged: bool,
+    pub omits_children: bool,
     pub ignores_rewritten: bool,
     /// Whether watermark alignment may pause it.
     pub is_aligned: bool,
@@ -225,6 +230,7 @@ impl Settings {
                 .flat_map(|ids| ids.split(','))
                 .map(|id| id.trim().to_owned())
                 .collect(),
+            omits_children: options.bool(ONLY_OWN_ROWS)?.unwrap_or(false),
             ignores_unlogged: options.bool(IGNORE_UNLOGGED)?.unwrap_or(false),
             ignores_rewritten: options.bool(IGNORE_REWRITTEN)?.unwrap_or(false),
             is_aligned: options.iter().any(|(key, _)| key == ALIGNMENT_DRIFT),

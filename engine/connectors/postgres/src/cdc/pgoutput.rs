@@ -81,11 +81,15 @@ impl<'a> Message<'a> {
             kind @ (b'I' | b'U' | b'D') => {
                 let mut change = Change { table: body.u32()?, old: None, new: None, lacks_old: kind != b'I' };
                 while !body.0.is_empty() {
-                    match body.u8()? {
-                        b'N' => change.new = Some(tuple(&mut body)?),
-                        part @ (b'K' | b'O') => (change.old, change.lacks_old) = (Some(tuple(&mut body)?), part == b'K'),
+                    let tuple = match body.u8()? {
+                        b'N' => &mut change.new,
+                        part @ (b'K' | b'O') => {
+                            change.lacks_old = part == b'K';
+                            &mut change.old
+                        }
                         _ => return Err(Fault::protocol()),
-                    }
+                    };
+                    read_tuple(&mut body, tuple.insert(Tuple::new()))?;
                 }
                 Self::Change(change)
             }
@@ -99,14 +103,17 @@ impl<'a> Message<'a> {
     }
 }
 
-fn tuple<'a>(body: &mut Body<'a>) -> PgResult<Tuple<'a>> {
-    let values = (0..body.u16()?).map(|_| match body.u8()? {
-        b'n' => Ok(Some(None)),
-        b'u' => Ok(None),
-        b't' => body.cell().map(Some),
-        _ => Err(Fault::protocol()),
-    });
-    values.collect()
+/// Fills it in place, as a tuple is large.
+fn read_tuple<'a>(body: &mut Body<'a>, tuple: &mut Tuple<'a>) -> PgResult<()> {
+    for _ in 0..body.u16()? {
+        tuple.push(match body.u8()? {
+            b'n' => Some(None),
+            b'u' => None,
+            b't' => Some(body.cell()?),
+            _ => return Err(Fault::protocol()),
+        });
+    }
+    Ok(())
 }
 
 /// A standby status update. The slot moves to `flushed`, unless that is 0.

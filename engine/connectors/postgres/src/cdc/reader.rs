@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::{JoinHandle, Thread};
+use std::time::Duration;
 
 use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
@@ -19,6 +20,9 @@ use crate::fault::TICK;
 
 /// Deliveries between the capture's thread and a reader.
 const DELIVERIES_MAX: usize = 1;
+/// In a large group, readers wait longer for a delivery, as each timeout wakes a thread.
+const WAIT_PER_READER: Duration = Duration::from_micros(400);
+const WAIT_MAX: Duration = Duration::from_millis(200);
 
 pub struct Reader {
     session: Arc<Session>,
@@ -32,6 +36,7 @@ pub struct Reader {
     /// LSN, or a crash would make the job start later. Other modes lose nothing by starting again.
     awaits_start: Option<JobRun>,
     is_in_lockstep: bool,
+    wait: Duration,
     has_splits: bool,
     holds_watermark: bool,
     /// The position entries changed by the last poll.
@@ -53,6 +58,7 @@ impl Reader {
             watcher: None,
             awaits_start: awaits_start.then_some(run),
             is_in_lockstep: seat.group.sources() > 1,
+            wait: (WAIT_PER_READER * seat.group.sources() as u32).clamp(TICK, WAIT_MAX),
             has_splits: false,
             holds_watermark: true,
             entries,
@@ -81,7 +87,7 @@ impl SourceReader for Reader {
             self.open_splits(out);
             return Ok(SourcePoll::More);
         }
-        let mut received = self.deliveries.recv_timeout(TICK);
+        let mut received = self.deliveries.recv_timeout(self.wait);
         if let Some(run) = self.awaits_start.take() {
             while matches!(received, Err(RecvTimeoutError::Timeout)) && !run.is_stopped() && !run.is_aborted() {
                 received = self.deliveries.recv_timeout(TICK);

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use tiderace_connect::connect::SourceBatch;
+
 use super::audit;
 use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
 use super::capture::{Capture, Update};
@@ -14,16 +16,40 @@ use crate::fault::{Fault, PgResult};
 
 /// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
+/// A delivery wakes the reader of each source, so with many sources it has several batches.
+const READERS_PER_BATCH: usize = 8;
+
+/// Rows that the offset includes, and that wait for the next delivery.
+#[derive(Default)]
+struct Undelivered {
+    /// By member.
+    rows: Vec<Vec<SourceBatch>>,
+    batches: usize,
+    bytes: usize,
+}
+
+impl Undelivered {
+    fn add(&mut self, member: usize, batches: Vec<SourceBatch>, bytes: usize) {
+        self.rows.resize_with(self.rows.len().max(member + 1), Vec::new);
+        self.rows[member].extend(batches);
+        (self.batches, self.bytes) = (self.batches + 1, self.bytes + bytes);
+    }
+
+    fn deliver(&mut self, capture: &mut Capture, offset: &Offset) -> PgResult<()> {
+        capture.deliver_current(Update { rows: std::mem::take(self).rows, offset, has_new_tables: true })
+    }
+}
 
 /// Reads what is left of the tables of the capture's current lane.
 pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Offset) -> PgResult<()> {
     let is_unread = |table: &Table| table.ranges.last().is_none_or(|range| range.through.is_some());
+    let mut undelivered = Undelivered::default();
     if capture.lane().feed.settings().start == Start::Snapshot {
         // Without the log, reads from several transactions couldn't be made consistent.
         let unread: Vec<usize> = (0..offset.tables.len()).filter(|at| is_unread(&offset.tables[*at])).collect();
         if !unread.is_empty() {
             let seen = connection.value(&begin_statement(unread.iter().map(|at| &offset.tables[*at]), true))?;
-            unread.into_iter().try_for_each(|at| read_range(capture, connection, offset, at, &seen))?;
+            unread.into_iter().try_for_each(|at| read_range(capture, connection, offset, at, &seen, &mut undelivered))?;
             connection.execute("COMMIT")?;
         }
         offset.log.phase = Phase::Log;
@@ -32,13 +58,13 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Off
             while is_unread(&offset.tables[at]) {
                 let seen = connection.value(&begin_statement([&offset.tables[at]], capture.lane().is_temporary))?;
                 offset.log.snapshot_lsn = connection.value("SELECT pg_current_wal_insert_lsn() - '0/0'")?;
-                read_range(capture, connection, offset, at, &seen)?;
+                read_range(capture, connection, offset, at, &seen, &mut undelivered)?;
                 connection.execute("COMMIT")?;
             }
         }
         offset.log.phase = Phase::HandOver(setup::reachable_lsn(connection)?);
     }
-    capture.deliver_current(Update { rows: Vec::new(), offset, has_new_tables: true })
+    undelivered.deliver(capture, offset)
 }
 
 /// Begins a transaction and selects its [`Visibility`]. One that can't be repeated must outlast any back-pressure.
@@ -63,21 +89,29 @@ fn read_range(
     offset: &mut Offset,
     at: usize,
     seen: &Visibility,
+    undelivered: &mut Undelivered,
 ) -> PgResult<()> {
     let table = offset.tables[at].clone();
     let settings = capture.lane().feed.members[table.member].clone();
-    let (columns, key) = (list(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
+    let (mut columns, key) = (Vec::from_iter(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
+    // The server needn't print the key twice.
+    let (read, of_key) = columns.split_at(settings.read.len());
+    let repeated: Option<Vec<usize>> = of_key.iter().map(|part| read.iter().position(|column| column == part)).collect();
+    let repeated = repeated.unwrap_or_default();
+    columns.truncate(columns.len() - repeated.len());
+    let columns = list(columns);
     let began = Instant::now();
     let mut last = table.ranges.last().and_then(|range| range.through.clone());
     let mut batch = Batch::new(&settings)?;
     let mut checksum = table.checksum;
-    let mut deliver = |batch: &mut Batch, through: Option<Vec<String>>, checksum: Option<u64>| {
+    let mut deliver = |batch: &mut Batch, through: Option<Vec<String>>, checksum: Option<u64>, bytes: usize| {
         offset.tables[at].checksum = checksum;
         let ranges = &mut offset.tables[at].ranges;
         ranges.truncate(table.ranges.len());
         ranges.push(KeyRange { through, seen: seen.clone() });
-        let rows = std::iter::repeat_with(Vec::new).take(table.member).chain([batch.take()?]);
-        capture.deliver_current(Update { rows: rows.collect(), offset, has_new_tables: true })
+        undelivered.add(table.member, batch.take()?, bytes);
+        let is_due = undelivered.batches * READERS_PER_BATCH >= capture.group.sources() || undelivered.bytes >= BATCH_BYTES_MAX;
+        if is_due { undelivered.deliver(capture, offset) } else { Ok(()) }
     };
     loop {
         let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
@@ -87,19 +121,19 @@ fn read_range(
             settings.chunk_rows
         ))?;
         let (mut rows, mut bytes) = (0_u64, 0);
-        while let Some(cells) = connection.row()? {
+        while let Some(mut cells) = connection.row()? {
+            repeated.iter().for_each(|at| cells.push(cells.get(*at).copied().flatten()));
             batch.push(&table, &cells, None, 1, 0)?;
             checksum = checksum.map(|sum| sum.wrapping_add(audit::hash(&settings, &table, &cells)));
             rows += 1;
             bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
             if rows == settings.chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
                 last = Some(cells.iter().skip(settings.read.len()).map(|cell| cell.unwrap_or_default().to_owned()).collect());
-                deliver(&mut batch, last.clone(), checksum)?;
-                bytes = 0;
+                deliver(&mut batch, last.clone(), checksum, std::mem::take(&mut bytes))?;
             }
         }
         if rows < settings.chunk_rows {
-            return deliver(&mut batch, None, checksum);
+            return deliver(&mut batch, None, checksum, bytes);
         }
         if began.elapsed() >= TRANSACTION_MAX && settings.start != Start::Snapshot {
             return Ok(());

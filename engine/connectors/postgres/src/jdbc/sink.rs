@@ -216,7 +216,7 @@ impl JdbcSink {
     }
 
     fn start(&self, run: &JobRun) -> PgResult<Run> {
-        let (settings, job) = (&self.settings, run.clone());
+        let (settings, job) = (&self.settings, run.without_sinks());
         let stop: Stop = Arc::new(move || job.is_aborted());
         let (checkpoints, link) = (settings.checkpoints(run), Link::new(settings, stop.clone()));
         let link = if checkpoints.is_some() { link.shared(run) } else { link };

@@ -229,7 +229,7 @@ impl ScriptPlanner<'_> {
         }
         // Every option must have been consumed by now, even for unused tables.
         for (name, planned) in &self.tables {
-            if self.is_used(name, outputs, &builder) || sinks.contains_key(name) {
+            if sinks.contains_key(name) || self.is_used(name, outputs, &builder) {
                 if let Err(unknown) = planned.def.options.finish(&table_options::options_of(&planned.def.options)) {
                     errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
                 }

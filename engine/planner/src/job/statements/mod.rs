@@ -481,11 +481,7 @@ impl ScriptPlanner<'_> {
                 Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
             }
         }
-        // The identity knows a table only by the last part of its name.
-        let is_unused = |name: &&String| {
-            self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name)
-        };
-        let unused_tables = self.tables.keys().filter(is_unused).cloned().collect();
+        let unused_tables = self.unused_tables();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
         let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
         let addresses = all_options.clone().map(|(name, options)| (name.clone(), roles::address(options))).collect();

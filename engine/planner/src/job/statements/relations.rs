@@ -1,5 +1,6 @@
 //! Creates views and sinks, and checks whether a relation can be dropped or replaced.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
@@ -119,6 +120,23 @@ impl ScriptPlanner<'_> {
                 Destination::Shared { name, is_materialized: false } => format!("the stream `{name}`"),
             })
         })
+    }
+
+    /// The tables that the job's identity leaves out.
+    pub(super) fn unused_tables(&self) -> Vec<String> {
+        // One pass settles most tables; `user_of` takes one for each.
+        let mut used = BTreeMap::new();
+        for output in &self.outputs {
+            let _reported_by_assembly = usage::collect(&output.plan, &mut used);
+            if let Destination::Table { name, .. } = &output.destination {
+                used.entry(name.clone()).or_default();
+            }
+        }
+        // The identity knows a table only by the last part of its name.
+        let is_unused = |name: &&String| {
+            self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name)
+        };
+        self.tables.keys().filter(|name| !used.contains_key(*name)).filter(is_unused).cloned().collect()
     }
 
     /// Removes the query of a dropped or replaced stream, materialized view or sink, so that it doesn't run.
