@@ -32,10 +32,10 @@ impl Graph {
     /// The sinks, each once however many statements write to it, with the name of its first node.
     #[must_use]
     pub fn sinks(&self) -> Vec<(&str, &SinkRef)> {
-        let mut sinks: Vec<(&str, &SinkRef)> = Vec::new();
+        let (mut sinks, mut seen) = (Vec::<(&str, &SinkRef)>::new(), std::collections::BTreeSet::new());
         for node in &self.nodes {
             if let Role::Sink(spec) = &node.role
-                && !sinks.iter().any(|(_, sink)| Arc::ptr_eq(sink, &spec.sink))
+                && seen.insert(Arc::as_ptr(&spec.sink).addr())
             {
                 sinks.push((&node.name, &spec.sink));
             }

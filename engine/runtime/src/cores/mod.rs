@@ -307,7 +307,8 @@ impl Core {
     fn run_nodes(&mut self) -> Result<bool> {
         let mut steps = 0;
         let mut at = self.nodes.len();
-        while at > 0 && steps < STEPS_MAX {
+        // The rest of a turn visits each node, so an epoch of a large graph must not take many turns.
+        while at > 0 && steps < STEPS_MAX.max(self.nodes.len()) {
             at -= 1;
             if self.has_work(at) && self.step(at)? == Stepped::Worked {
                 steps += 1;

@@ -64,7 +64,7 @@ impl Committer {
         let CommitOptions { write, compacts, expires, cache_folder, run } = options;
         let index_folder = IndexFolder::new(cache_folder, &write.scratch)?;
         let target = Arc::new(Target::new(table, snapshot, write, run));
-        let compactor = compacts.then(|| Compactor::start(target.clone())).transpose()?;
+        let compactor = compacts.then(|| Compactor::new(target.clone()));
         Ok(Self { target, columns: Column::all(snapshot.layout()), index_folder, expires, compactor, activity: Mutex::default() })
     }
 

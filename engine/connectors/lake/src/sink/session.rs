@@ -80,7 +80,7 @@ impl Session {
             compacts,
             expires: compacts && is_managed,
             cache_folder: run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.join(INDEX_FOLDER)),
-            run: run.clone(),
+            run: run.without_sinks(),
         };
         let committer = Committer::new(self.declared.table.clone(), snapshot, options)?;
         Ok(Publisher::new(self.declared.clone(), committer, self.marker_key.clone(), record, run))

@@ -62,6 +62,11 @@ impl Backlog {
         self.bytes += (queued.capacity() - capacity) * size_of::<(usize, usize)>();
     }
 
+    /// The size of the rows in memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether all slots must be drained.
     pub fn is_full(&self) -> bool {
         self.spilled_bytes >= SPILL_BYTES_MAX

@@ -5,12 +5,14 @@
 //!                       └─▶ backlog: memory, then a spill file ─▶ encoder ───┘
 //! ```
 //! An encoder has buffers for each column, and an open file. Closing encoders to make room would leave a file for each
-//! batch and partition, so further partitions wait in the backlog and are encoded one at a time.
+//! batch and partition, so further partitions wait in the backlog and are encoded one at a time. So do the first
+//! rows of all partitions: a job with hundreds of quiet tables then has few encoders.
 
 mod backlog;
 mod file;
 mod schema;
 mod stats;
+mod turns;
 mod uploads;
 
 use std::fmt::Display;
@@ -36,6 +38,8 @@ use crate::table::{Layout, NewFile, Partition};
 /// The partitions that are encoded as their rows arrive, if each gets [`ENCODER_BYTES_MIN`] of the buffer.
 const ENCODERS_MAX: usize = 8;
 const ENCODER_BYTES_MIN: usize = 8 << 20;
+/// Fewer rows take less memory than an encoder.
+const UNENCODED_BYTES_MAX: u64 = 512 << 10;
 const ROW_GROUP_BYTES_MAX: usize = 64 << 20;
 /// A smaller buffer would only make tiny row groups.
 const BUFFER_BYTES_MIN: usize = 2 << 20;
@@ -101,7 +105,7 @@ impl DataWriter {
             schema: FileSchema::of(&layout)?,
             by_values: HashMap::new(),
             slots: Vec::new(),
-            encoders: (options.buffer_bytes / 2 / ENCODER_BYTES_MIN).clamp(1, ENCODERS_MAX),
+            encoders: 0,
             backlog: Backlog::new(options.buffer_bytes / 3, options.scratch.clone()),
             uploads: Uploads::new(store, options.scratch.clone()),
             next_file: 0,
@@ -128,7 +132,7 @@ impl DataWriter {
 
     /// Makes all files durable.
     pub fn finish(mut self) -> Result<Vec<NewFile>> {
-        self.close_all()?;
+        if self.encoders == 0 { turns::in_turn(|| self.close_all()) } else { self.close_all() }?;
         self.uploads.finish()
     }
 
@@ -140,6 +144,10 @@ impl DataWriter {
         let used = self.select(rows)?;
         let stored = rows.project(&self.schema.columns).map_err(failed)?;
         let row_bytes = rows_bytes(&stored).div_ceil(stored.num_rows()) as u64;
+        let unencoded_bytes = || (self.backlog.bytes() + stored.get_array_memory_size()) as u64;
+        if self.encoders == 0 && unencoded_bytes() > UNENCODED_BYTES_MAX.min(self.options.file_bytes) {
+            self.start_encoders()?;
+        }
         if used.iter().any(|slot| *slot >= self.encoders) {
             self.backlog.push_batch(stored.clone());
         }
@@ -158,6 +166,20 @@ impl DataWriter {
             }
         }
         self.limit_memory()
+    }
+
+    fn start_encoders(&mut self) -> Result<()> {
+        self.encoders = (self.options.buffer_bytes / 2 / ENCODER_BYTES_MIN).clamp(1, ENCODERS_MAX);
+        for slot in 0..self.encoders.min(self.slots.len()) {
+            let Some(next) = self.slots[slot].next else { continue };
+            let mut encoder = self.take_encoder(slot, next.file)?;
+            self.backlog.drain(slot, |rows| encoder.write(rows))?;
+            self.slots[slot].encoder = Some(encoder);
+        }
+        if self.slots.len() <= self.encoders {
+            self.backlog.clear();
+        }
+        Ok(())
     }
 
     /// Fills [`Slot::selected`], and returns the slots that have rows.

@@ -29,6 +29,8 @@ use crate::operators::{RowAccounts, SLICE_ROWS};
 const NONE: u32 = u32::MAX;
 /// Buffer capacity retained for the next epoch.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+/// The same after two epochs without rows, as a job may have hundreds of quiet sinks.
+const IDLE_BYTES_MAX: usize = 8 << 10;
 
 /// One key that changed in this epoch.
 #[derive(Debug)]
@@ -270,7 +272,7 @@ impl Netting {
                 return self.assemble(&picked).map(Some);
             }
         }
-        self.clear(KEPT_BYTES_MAX);
+        self.clear(if self.slots.len() + self.last_keys == 0 { IDLE_BYTES_MAX } else { KEPT_BYTES_MAX });
         Ok(None)
     }
 
@@ -280,6 +282,7 @@ impl Netting {
         self.held_bytes = 0;
         // Keep the buffers of a typical epoch; free those of a large one.
         if self.held_bytes() > kept_bytes_max {
+            self.keys = Keys::default();
             self.key_bytes = Vec::new();
             self.table = HashTable::new();
             self.slots = Vec::new();

@@ -1,15 +1,13 @@
-//! The thread that compacts a table after commits.
+//! The thread that compacts a table after commits. It ends when it has no work, as a job may have hundreds of tables.
 
 mod policy;
 mod round;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_base::sync::lock;
 
 use self::round::Rounds;
 use super::target::Target;
@@ -25,27 +23,32 @@ const CANCEL_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Compactor {
     target: Arc<Target>,
-    requests: SyncSender<()>,
-    /// Requests that are queued or being served.
-    open_requests: Arc<AtomicUsize>,
-    thread: JoinHandle<()>,
+    schedule: Arc<Mutex<Schedule>>,
+}
+
+#[derive(Debug)]
+struct Schedule {
+    is_due: bool,
+    not_before: Instant,
+    /// `None` while a thread has them.
+    rounds: Option<Rounds>,
 }
 
 impl Compactor {
-    pub fn start(target: Arc<Target>) -> Result<Self> {
-        let ((requests, received), open_requests) = (sync_channel(1), Arc::new(AtomicUsize::new(0)));
-        let thread = std::thread::Builder::new().name("lake-compaction".to_owned()).spawn({
-            let (target, open_requests) = (target.clone(), open_requests.clone());
-            move || serve(&target, &received, &open_requests)
-        });
-        let failed = |error| Diagnostic::new(Code::SinkUnavailable, format!("cannot start the compaction thread: {error}"));
-        Ok(Self { target, requests, open_requests, thread: thread.map_err(failed)? })
+    pub fn new(target: Arc<Target>) -> Self {
+        let schedule = Schedule { is_due: false, not_before: Instant::now(), rounds: Some(Rounds::default()) };
+        Self { target, schedule: Arc::new(Mutex::new(schedule)) }
     }
 
     pub fn wake(&self) {
-        self.open_requests.fetch_add(1, Ordering::SeqCst);
-        if self.requests.try_send(()).is_err() {
-            self.open_requests.fetch_sub(1, Ordering::SeqCst);
+        let mut schedule = lock(&self.schedule);
+        schedule.is_due = true;
+        let Some(rounds) = schedule.rounds.take() else { return };
+        let (target, shared) = (self.target.clone(), self.schedule.clone());
+        let thread = std::thread::Builder::new().name("lake-compaction".to_owned());
+        if let Err(error) = thread.spawn(move || serve(&target, &shared, rounds)) {
+            schedule.rounds = Some(Rounds::default());
+            self.target.warn("compact", &Diagnostic::new(Code::SinkUnavailable, format!("cannot start a thread: {error}")));
         }
     }
 
@@ -56,7 +59,8 @@ impl Compactor {
     }
 
     fn wait_until_idle(&self, timeout: Duration, gives_up: impl Fn() -> bool) {
-        let is_busy = || self.open_requests.load(Ordering::SeqCst) > 0 && !self.thread.is_finished();
+        // The thread has the other reference.
+        let is_busy = || Arc::strong_count(&self.schedule) > 1;
         let start = Instant::now();
         while is_busy() && start.elapsed() < timeout && !gives_up() {
             std::thread::sleep(POLL_INTERVAL);
@@ -70,19 +74,16 @@ impl Drop for Compactor {
     }
 }
 
-fn serve(target: &Target, requests: &Receiver<()>, open_requests: &AtomicUsize) {
-    let (mut rounds, mut not_before) = (Rounds::default(), Instant::now());
-    for () in requests {
-        while Instant::now() >= not_before {
-            match rounds.run(target) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    target.warn("compact", &error);
-                    not_before = Instant::now() + RETRY_INTERVAL;
-                }
-            }
+fn serve(target: &Target, shared: &Mutex<Schedule>, mut rounds: Rounds) {
+    let mut schedule = lock(shared);
+    while std::mem::take(&mut schedule.is_due) && Instant::now() >= schedule.not_before {
+        drop(schedule);
+        let outcome = rounds.run(target).inspect_err(|error| target.warn("compact", error));
+        schedule = lock(shared);
+        match outcome {
+            Ok(has_changed) => schedule.is_due |= has_changed,
+            Err(_) => schedule.not_before = Instant::now() + RETRY_INTERVAL,
         }
-        open_requests.fetch_sub(1, Ordering::SeqCst);
     }
+    schedule.rounds = Some(rounds);
 }

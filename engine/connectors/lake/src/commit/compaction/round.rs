@@ -14,7 +14,7 @@ use crate::table::{Commit, FileRef, Outcome, Snapshot};
 const ATTEMPTS_MAX: u32 = 10;
 
 /// What one round tells the next.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Rounds {
     /// Small files from a merge that left no fewer files. Merging them again would never end.
     unmergeable: HashSet<String>,
