@@ -1,7 +1,8 @@
-# Sourced by the scripts in this folder, which set `here`. pip fetches Flink's jars (350 MB) at the first run; FLINK_LIB=folder takes yours.
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/tiderace/flink
+# Sourced by the scripts in this folder, which set `here`, and perhaps another `version` of Flink.
+# pip fetches Flink's jars (350 MB) at the first run; FLINK_LIB=folder takes yours.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/tiderace/flink${version:+-$version}
 lib=${FLINK_LIB:-$cache/pyflink/lib}
-[ -d "$lib" ] || python3 -m pip install --quiet --no-deps --target "$cache" apache-flink-libraries==2.3.0 >&2
+[ -d "$lib" ] || python3 -m pip install --quiet --no-deps --target "$cache" "apache-flink-libraries==${version:-2.3.0}" >&2
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 
