@@ -73,7 +73,8 @@ impl Listen {
             let signature_header = tiderace_webhook::signature_header(ingest::sources(plan), &name);
             let host = if signature_header.is_some() { "127.0.0.1" } else { &login };
             let url = format!("http://{host}:{http_port}/v1/tables/{}", encoded(&name));
-            commands.extend(["send     ", &send_command(&url, signature_header), "\n"]);
+            let has_check = tiderace_webhook::has_signature_check(ingest::sources(plan), &name);
+            commands.extend(["send     ", &send_command(&url, signature_header, has_check), "\n"]);
             tables.push(url);
         }
         match format {
@@ -90,9 +91,9 @@ impl Listen {
 }
 
 /// A signed body is read twice, so it comes from a file. The secret is never printed.
-fn send_command(url: &str, signature_header: Option<&str>) -> String {
+fn send_command(url: &str, signature_header: Option<&str>, has_check: bool) -> String {
     let Some(header) = signature_header else { return format!("curl {url} --data-binary @-") };
-    let signature = r#"$(openssl dgst -sha256 -hmac "$SECRET" -binary "$FILE" | base64)"#;
+    let signature = if has_check { "$SIGNATURE" } else { r#"$(openssl dgst -sha256 -hmac "$SECRET" -binary "$FILE" | base64)"# };
     format!(r#"curl {url} --data-binary "@$FILE" -H "{header}: {signature}""#)
 }
 

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
+use arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions, new_null_array};
+use arrow::compute::cast;
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::types::sql_name;
 use tiderace_connect::connect::filesystem::FILE_RECORD;
-use tiderace_connect::connect::{Rejected, ScanHints, TableSpec, row_times};
+use tiderace_connect::connect::{Options, Rejected, ScanHints, TableSpec, row_times};
 use tiderace_connect::format::{Decoded, Format, FormatKind, TextOptions};
 
 use crate::metadata::Metadata;
 use crate::now_us;
+use crate::options::SPLITS_BODY;
 use crate::record::Headers;
 
 /// The limit on rows is checked after each block.
@@ -36,6 +40,8 @@ pub(crate) struct BodyFormat {
     record: Option<FieldRef>,
     format: Format,
     text: TextOptions,
+    /// Whether a body is one row.
+    is_whole: bool,
     origin: String,
 }
 
@@ -55,7 +61,13 @@ impl BodyFormat {
         let as_planned =
             |field: &FieldRef| table.schema.fields().find(field.name()).map_or(field, |(_, planned)| planned).clone();
         let decoded = Arc::new(Schema::new(Vec::from_iter(table.physical.fields().iter().map(as_planned))));
-        let text = TextOptions::read(table.options, &format)?;
+        let is_whole = format.kind == FormatKind::Raw && table.options.bool(SPLITS_BODY)? == Some(false);
+        if is_whole && !decoded.fields().iter().all(|field| matches!(&*sql_name(field), "STRING" | "BYTES")) {
+            return Err(table.options.invalid(SPLITS_BODY, "needs a column of STRING or BYTES"));
+        }
+        // The options for lines stay unread, so that the planner reports them.
+        let text =
+            if is_whole { TextOptions::read(&Options::default(), &format)? } else { TextOptions::read(table.options, &format)? };
         let record = table.metadata.iter().find(|(_, key)| key == FILE_RECORD).map(|(at, _)| table.schema.fields()[*at].clone());
         text.request_decoder(&format, &decoded, record.as_ref())?;
         Ok(Self {
@@ -66,6 +78,7 @@ impl BodyFormat {
             record,
             format,
             text,
+            is_whole,
             origin: format!("POST /v1/tables/{}", table.name),
         })
     }
@@ -75,6 +88,7 @@ impl BodyFormat {
         let names = Vec::from_iter(self.decoded.fields().iter().map(|field| field.name().as_str()));
         match self.format.kind {
             FormatKind::Csv(_) => format!("csv ({})", names.join(", ")),
+            FormatKind::Raw if self.is_whole => "raw (whole)".to_owned(),
             FormatKind::Raw => "raw".to_owned(),
             _ => "json".to_owned(),
         }
@@ -88,6 +102,9 @@ impl BodyFormat {
     pub fn decode(&self, body: &[u8], records_max: usize) -> Result<Decoded> {
         let mut decoder = self.text.request_decoder(&self.format, &self.decoded, self.record.as_ref())?;
         decoder.begin(&self.origin);
+        if self.is_whole {
+            return self.one_row(body, decoder.finish()?);
+        }
         for block in body.chunks(BLOCK_BYTES) {
             decoder.push(block);
             check_count(decoder.rows() + decoder.rejections(), records_max)?;
@@ -95,6 +112,19 @@ impl BodyFormat {
         decoder.end();
         let decoded = decoder.finish()?;
         check_count(decoded.rows.num_rows() + decoded.rejected.len(), records_max)?;
+        Ok(decoded)
+    }
+
+    fn one_row(&self, body: &[u8], mut decoded: Decoded) -> Result<Decoded> {
+        let kind = self.decoded.field(0).data_type();
+        if let Some(Err(error)) = kind.is_string().then(|| str::from_utf8(body)) {
+            let (message, origin) = (format!("the body is not text: {error}"), self.origin.clone());
+            decoded.rejected.push(Rejected { code: Code::BadRecord, message, origin, position: Some(1), raw: String::new() });
+        } else {
+            let row = cast(&BinaryArray::from(vec![body]), kind)
+                .and_then(|column| RecordBatch::try_new(self.decoded.clone(), vec![column]));
+            (decoded.rows, decoded.weights, decoded.lines) = (row.map_err(Diagnostic::internal)?, Weights::Ones(1), vec![1]);
+        }
         Ok(decoded)
     }
 

@@ -23,7 +23,7 @@ mod webhooks;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules};
 
-pub use webhooks::{FOLDER, Webhooks, check, check_unused, signature_header, tables};
+pub use webhooks::{FOLDER, Webhooks, check, check_unused, has_signature_check, signature_header, tables};
 
 const SPEC: ConnectorSpec = ConnectorSpec {
     name: "webhook",
@@ -40,7 +40,8 @@ const SPEC: ConnectorSpec = ConnectorSpec {
 #[must_use]
 pub fn register(connectors: Connectors) -> Connectors {
     let connector = Connector::new(&SPEC).of_running(&["log.*", "idempotency.*", "signature.*"]);
-    connectors.with_connector(connector.with_edit_rules(EditRules::new(&[])))
+    connectors
+        .with_connector(connector.with_edit_rules(EditRules::new(&[])).with_condition(options::CHECK, signature::check_columns))
 }
 
 fn now_us() -> i64 {

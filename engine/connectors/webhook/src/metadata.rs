@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, MapBuilder, StringViewBuilder, TimestampMicrosecondArray, UInt32Array};
+use arrow::array::{ArrayRef, MapArray, MapBuilder, MapFieldNames, StringViewBuilder, TimestampMicrosecondArray, UInt32Array};
 use arrow::compute::{cast, take};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use arrow::error::ArrowError;
+use axum::http::{HeaderMap, HeaderName};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::types::sql_name;
 
@@ -38,15 +39,25 @@ impl Metadata {
             Self::Timestamp => {
                 Ok(Arc::new(TimestampMicrosecondArray::from_value(time_us, rows).with_data_type(field.data_type().clone())))
             }
-            Self::Headers => {
-                let mut map = MapBuilder::new(None, StringViewBuilder::new(), StringViewBuilder::new());
-                for (name, value) in headers {
-                    map.keys().append_value(name);
-                    map.values().append_value(value);
-                }
-                map.append(true)?;
-                take(&cast(&map.finish(), field.data_type())?, &UInt32Array::from_value(0, rows), None)
-            }
+            Self::Headers => take(&cast(&as_map(headers)?, field.data_type())?, &UInt32Array::from_value(0, rows), None),
         }
     }
+}
+
+/// The chosen headers. The values of a repeated one are joined.
+pub(crate) fn joined_headers(sent: &HeaderMap, is_chosen: impl Fn(&HeaderName) -> bool) -> Headers {
+    let joined =
+        |name| Vec::from_iter(sent.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()))).join(", ");
+    sent.keys().filter(|name| is_chosen(name)).map(|name| (name.to_string(), joined(name))).collect()
+}
+
+/// A column of one row.
+pub(crate) fn as_map(headers: &Headers) -> Result<MapArray, ArrowError> {
+    let names = MapFieldNames { entry: "entries".into(), key: "key".into(), value: "value".into() };
+    let mut map = MapBuilder::new(Some(names), StringViewBuilder::new(), StringViewBuilder::new());
+    for (name, value) in headers {
+        map.keys().append_value(name);
+        map.values().append_value(value);
+    }
+    map.append(true).map(|()| map.finish())
 }

@@ -13,6 +13,8 @@ pub(crate) const LOG_ENABLED: &str = "log.enabled";
 pub(crate) const LOG_SIZE: &str = "log.max-size";
 pub(crate) const ACCEPT_LOSS: &str = "log.accept-loss";
 pub(crate) const SECRET: &str = "signature.secret";
+pub(crate) const CHECK: &str = "signature.check";
+pub(crate) const SPLITS_BODY: &str = "body.split";
 const SIGNATURE_HEADER: &str = "signature.header";
 const KEY_HEADER: &str = "idempotency.header";
 const KEY_RETENTION: &str = "idempotency.retention";
@@ -41,6 +43,11 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(SIGNATURE_HEADER, OptionType::Text)
         .default(GITHUB_SIGNATURE)
         .doc("The header with the signature: hex or Base64, optionally after `sha256=`."),
+    OptionSpec::new(CHECK, OptionType::Text)
+        .doc("A SQL condition over `headers`, `body`, `body_bytes`, `secret` and `received` that takes the place of the HMAC."),
+    OptionSpec::new(SPLITS_BODY, OptionType::Bool)
+        .default("true")
+        .doc("With the format `raw`: whether each line is a row. Otherwise the whole body is one."),
 ];
 
 #[derive(Clone, Debug)]
@@ -62,8 +69,14 @@ impl Settings {
     /// Leaves options that would have no effect unread, so that the planner reports them.
     pub fn read(options: &Options) -> Result<Self> {
         let log = options.bool(LOG_ENABLED)?.unwrap_or(true).then(|| read_log(options)).transpose()?;
+        let has_check = options.text(CHECK).is_some();
+        [SECRET, SIGNATURE_HEADER].into_iter().filter(|_| has_check).try_for_each(|key| options.required(key).map(drop))?;
         let signature = match options.text(SECRET) {
-            Some(secret) => Some(Signature::new(secret, read_header(options, SIGNATURE_HEADER, GITHUB_SIGNATURE)?)),
+            Some(secret) => Some(Signature {
+                secret: secret.to_owned(),
+                header: read_header(options, SIGNATURE_HEADER, GITHUB_SIGNATURE)?,
+                has_check,
+            }),
             None => None,
         };
         Ok(Self { log, key_header: read_header(options, KEY_HEADER, IDEMPOTENCY_KEY)?, keys: read_keys(options)?, signature })

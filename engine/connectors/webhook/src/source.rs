@@ -152,7 +152,7 @@ impl PlannedSource for WebhookSource {
         }
         let host = lock(&self.host).clone();
         self.check(host.is_listening, host.folder.is_some())?;
-        if self.table.settings.signature.as_ref().is_some_and(|signature| signature.has_empty_secret) {
+        if self.table.settings.signature.as_ref().is_some_and(|signature| signature.secret.is_empty()) {
             return Err(
                 Diagnostic::new(Code::InvalidOption, format!("option '{SECRET}' is empty")).hint("use a long random value")
             );

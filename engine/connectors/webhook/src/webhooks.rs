@@ -67,6 +67,12 @@ pub fn signature_header<'a>(sources: impl IntoIterator<Item = &'a SourceRef>, ta
     source.table.settings.signature.as_ref().map(|signature| signature.header.as_str())
 }
 
+/// Whether a SQL condition checks that header, so that it need not be an HMAC of the body.
+pub fn has_signature_check<'a>(sources: impl IntoIterator<Item = &'a SourceRef>, table: &str) -> bool {
+    let named = webhook_sources(sources).filter(|source| source.table.name == table);
+    named.flat_map(|source| &source.table.settings.signature).any(|signature| signature.has_check)
+}
+
 /// Fails if a webhook table among `sources` would lack a port, or a folder for its log. Does no I/O.
 pub fn check<'a>(sources: impl IntoIterator<Item = &'a SourceRef>, is_listening: bool, has_folder: bool) -> Result<()> {
     webhook_sources(sources).try_for_each(|source| source.check(is_listening, has_folder))

@@ -17,7 +17,7 @@ use super::names::letter_case;
 use super::time::TimeRules;
 use super::time::precision::digits;
 use super::types::json_columns;
-use super::{constants, table_check};
+use super::{constants, option_condition, table_check};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::{Connector, Options, table_options};
 use crate::diagnostics::diagnose;
@@ -43,6 +43,8 @@ pub(crate) struct PlannedTable {
     pub volatile: BTreeMap<usize, Expr>,
     /// The time column and the watermark over all columns.
     pub watermark: Option<(usize, Expr)>,
+    /// The connector's option that is a condition, and the columns that it may read.
+    pub condition: Option<(Expr, DFSchemaRef)>,
     pub on_error: Option<OnError>,
     /// `scan.watermark.*`; not read for a table without a watermark.
     pub alignment: Alignment,
@@ -185,7 +187,8 @@ impl PlannedTable {
         };
         let is_complete = def.options.bool(table_options::CHANGELOG_COMPLETE).map_err(|e| in_table(e, &def.name, span))?;
         let is_complete = is_complete.unwrap_or(false);
-        Ok(Self { def, schema, computed, volatile, watermark, on_error, alignment, changes_repeat: None, is_complete })
+        let condition = option_condition::bind(session, &def).map_err(|e| in_table(e, &def.name, span))?;
+        Ok(Self { def, schema, computed, volatile, watermark, condition, on_error, alignment, changes_repeat: None, is_complete })
     }
 }
 

@@ -85,7 +85,7 @@ impl Endpoint {
             && let Some(signature) = &table.settings.signature
         {
             refuse_cross_site(head)?;
-            signature.claimed(&head.headers)?;
+            signature.check_headers(&head.headers)?;
             return Ok((table.clone(), None));
         }
         let login = self.access.authenticate(head)?;

@@ -6,6 +6,7 @@ use tiderace_base::error::Code;
 
 use super::body::decompress;
 use super::errors::{bad_body, bad_record, error, no_line_end};
+use crate::metadata::joined_headers;
 use crate::options::IDEMPOTENCY_KEY;
 use crate::queue::Request;
 use crate::record::{Headers, Key, Receipt, Record, header_bytes};
@@ -24,7 +25,7 @@ pub(super) fn validate(
     sent: Vec<u8>,
 ) -> Result<Request, HttpError> {
     if let Some(signature) = &table.settings.signature {
-        signature.verify(sent_headers, &sent)?;
+        signature.verify(&table.format.hints, sent_headers, &sent)?;
     }
     let body = decompress(sent_headers, sent)?;
     let key = idempotency_key(table, role, sent_headers, &body)?;
@@ -56,15 +57,13 @@ fn idempotency_key(table: &Table, role: &str, headers: &HeaderMap, body: &[u8]) 
     Ok(Some(Key::new(role, key.as_bytes(), if name == IDEMPOTENCY_KEY { body } else { &[] })))
 }
 
-/// The headers without credentials. The values of a repeated header are joined.
+/// The headers without credentials.
 fn stored_headers(table: &Table, sent: &HeaderMap) -> Result<Headers, HttpError> {
     let is_credential = |name: &HeaderName| {
         [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE].contains(name)
             || table.settings.signature.as_ref().is_some_and(|signature| signature.header == name)
     };
-    let joined =
-        |name| Vec::from_iter(sent.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()))).join(", ");
-    let headers = sent.keys().filter(|name| !is_credential(name)).map(|name| (name.to_string(), joined(name))).collect();
+    let headers = joined_headers(sent, |name| !is_credential(name));
     if header_bytes(&headers) > HEADER_BYTES_MAX {
         let message = format!("the headers are larger than {} KiB", HEADER_BYTES_MAX >> 10);
         return Err(error(

@@ -72,6 +72,7 @@ fn value(parser: &mut Parser<'_>) -> Result<String, ParserError> {
     let token = parser.next_token();
     match token.token {
         Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) | Token::EscapedStringLiteral(text) => Ok(text),
+        Token::DollarQuotedString(text) => Ok(text.value),
         Token::Word(word) => Ok(word.value),
         Token::Number(text, _) => Ok(text),
         Token::Minus => match parser.next_token() {

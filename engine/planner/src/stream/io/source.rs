@@ -327,6 +327,8 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
     // Enforcing a length may change a value before the filter sees it.
     let has_lengths = builder.lengths == LengthPolicy::Error && table.def.columns.iter().any(|column| column.length.is_some());
     hints.filter = usage.filter.clone().filter(|_| !has_lengths);
+    let condition = table.condition.as_ref().map(|(expr, columns)| physical(expr, columns));
+    hints.condition = condition.transpose().map_err(|e| diagnose(&e, table.def.span))?;
     if let Some((time, watermark)) = table.watermark.clone() {
         let exprs = composite::time_exprs(table, &schema, time, without_calendar(watermark));
         hints.has_watermark = true;
