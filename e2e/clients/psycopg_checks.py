@@ -205,6 +205,26 @@ class Checks(unittest.TestCase):
             self.ours.cancel()
             copy.read_row()
 
+    def test_a_binary_copy_has_the_same_messages(self):
+        def messages(connection, count):
+            columns = "n::int8, nullif('é' || n::text, 'é2'), 1.25::numeric(5, 2)"
+            query = f"SELECT {columns} FROM generate_series(1, 2000) g (n) WHERE n <= {count} ORDER BY 1"
+            with connection.cursor().copy(f"COPY ({query}) TO STDOUT (FORMAT binary)") as copy:
+                return [bytes(message) for message in copy]
+
+        for count in (0, 2000):
+            self.assertEqual(messages(self.ours, count), messages(self.oracle, count))
+
+    def test_pools_can_set_up_and_reset_a_session(self):
+        def outcome(connection, sql):
+            tag = connection.execute(sql).statusmessage
+            return tag, connection.execute("SELECT '2027-01-01 00:00:00Z'::timestamptz::text").fetchone()
+
+        zones = [f"SET TIME ZONE INTERVAL '{offset}' HOUR TO MINUTE" for offset in ("+05:30", "-08:00", "00:00")]
+        resets = ["SELECT pg_advisory_unlock_all()", "UNLISTEN *", "DISCARD TEMP", "SET SESSION AUTHORIZATION DEFAULT"]
+        for sql in zones + resets:
+            self.assertEqual(outcome(self.ours, sql), outcome(self.oracle, sql), sql)
+
     def test_a_subscription_takes_parameters(self):
         self.ours.autocommit = False
         with self.ours.cursor("c") as cursor:

@@ -42,6 +42,7 @@ fn body(name: &str) -> Option<Body> {
         "current_user" | "session_user" | "pg_get_userbyid" => Body::Text(|call| Some(call.catalog.login.role().to_owned())),
         "current_setting" => Body::Text(|call| Some(call.catalog.settings.find(call.text(0)?).ok()?.1.to_owned())),
         "pg_backend_pid" => Body::Number(|call| Some(call.catalog.process_id.into())),
+        "pg_advisory_unlock_all" => Body::Text(|_| Some(String::new())),
         "pg_is_in_recovery" => Body::Flag(|_| Some(false)),
         "pg_encoding_to_char" => Body::Text(|_| Some("UTF8".to_owned())),
         "pg_table_is_visible" | "pg_type_is_visible" => Body::Flag(|_| Some(true)),

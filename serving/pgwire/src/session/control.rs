@@ -27,6 +27,7 @@ impl Session<'_> {
             Control::Close(None) => self.portals.clear(),
             Control::Deallocate(Some(name)) => drop(self.prepared.remove(name).ok_or_else(|| unknown_statement(name))?),
             Control::Deallocate(None) => self.prepared.clear(),
+            Control::Nothing(_) => {}
             Control::DiscardAll => {
                 self.reset_all();
                 self.portals.clear();
@@ -131,6 +132,7 @@ fn tag(control: &Control, status: TransactionStatus) -> &'static str {
         Control::Close(None) => "CLOSE CURSOR ALL",
         Control::Deallocate(Some(_)) => "DEALLOCATE",
         Control::Deallocate(None) => "DEALLOCATE ALL",
+        Control::Nothing(tag) => tag,
         Control::DiscardAll => "DISCARD ALL",
     }
 }

@@ -7,7 +7,7 @@ use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::EmptyQueryResponse;
 
 use super::Session;
-use super::results::{Output, Transfer};
+use super::results::{BINARY_HEADER, BINARY_TRAILER, Output, Transfer};
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::limits::CURSORS_MAX;
@@ -122,12 +122,21 @@ impl Session<'_> {
         if part == Some(rows) { self.wire.send(PortalSuspended::new()) } else { self.complete(format!("{tag} {rows}")) }
     }
 
-    async fn copy(&mut self, cursor: &mut Cursor, CopyFormat { is_csv, has_header }: CopyFormat) -> Result<()> {
-        self.wire.send(CopyOutResponse::new(0, cursor.columns.len() as i16, vec![0; cursor.columns.len()]))?;
-        if has_header {
+    async fn copy(&mut self, cursor: &mut Cursor, format: CopyFormat) -> Result<()> {
+        let (output, code) = match format {
+            CopyFormat::Lines { is_csv, .. } => (Output::Copy { is_csv }, 0),
+            CopyFormat::Binary => (Output::BinaryCopy { has_begun: false }, 1),
+        };
+        let codes = vec![i16::from(code); cursor.columns.len()];
+        self.wire.send(CopyOutResponse::new(code, codes.len() as i16, codes.clone()))?;
+        if let CopyFormat::Lines { is_csv, has_header: true } = format {
             self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, &copy_header(&cursor.columns, is_csv));
         }
-        let sent = self.transfer(Output::Copy { is_csv }, &Formats::default()).run(cursor).await?;
+        let sent = self.transfer(output, &Formats::new(codes, cursor.columns.len())?).run(cursor).await?;
+        if matches!(format, CopyFormat::Binary) {
+            let header = if sent.rows == 0 { BINARY_HEADER } else { &[] };
+            self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, &[header, BINARY_TRAILER].concat());
+        }
         self.wire.send(CopyDone::new())?;
         self.complete(format!("COPY {}", sent.rows))
     }

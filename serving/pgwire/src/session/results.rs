@@ -12,10 +12,15 @@ use crate::error::Result;
 use crate::values::rows::{Column, Formats, RowEncoder};
 use crate::wire::Wire;
 
+/// Of a binary `COPY`. Clients expect it in one message with the first row, or else with the trailer.
+pub(super) const BINARY_HEADER: &[u8] = b"PGCOPY\n\xFF\r\n\0\0\0\0\0\0\0\0\0";
+pub(super) const BINARY_TRAILER: &[u8] = &[0xFF; 2];
+
 #[derive(Clone, Copy)]
 pub(super) enum Output {
     Rows,
     Copy { is_csv: bool },
+    BinaryCopy { has_begun: bool },
     Nothing,
 }
 
@@ -67,6 +72,11 @@ impl Transfer<'_> {
             match self.output {
                 Output::Rows => self.wire.send_row(MESSAGE_TYPE_BYTE_DATA_ROW, encoder.data_row(row)?),
                 Output::Copy { is_csv } => self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, encoder.copy_line(row, is_csv)?),
+                Output::BinaryCopy { has_begun: true } => self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, encoder.data_row(row)?),
+                Output::BinaryCopy { has_begun: false } => {
+                    self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, &[BINARY_HEADER, encoder.data_row(row)?].concat());
+                    self.output = Output::BinaryCopy { has_begun: true };
+                }
                 Output::Nothing => {}
             }
             self.wire.make_room().await?;

@@ -59,10 +59,10 @@ pub(crate) struct Name {
     pub is_quoted: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CopyFormat {
-    pub is_csv: bool,
-    pub has_header: bool,
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CopyFormat {
+    Lines { is_csv: bool, has_header: bool },
+    Binary,
 }
 
 #[derive(Debug)]
@@ -84,11 +84,17 @@ pub(crate) enum Control {
     Savepoint(String),
     Release(String),
     RollbackTo(String),
-    Set { name: String, value: Option<String>, is_local: bool },
+    Set {
+        name: String,
+        value: Option<String>,
+        is_local: bool,
+    },
     Reset(Option<String>),
     Close(Option<String>),
     Deallocate(Option<String>),
     DiscardAll,
+    /// Resets what a session cannot have, such as temporary tables. It has this command tag.
+    Nothing(&'static str),
 }
 
 impl Name {

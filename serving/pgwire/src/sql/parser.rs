@@ -15,6 +15,17 @@ use crate::settings::{ISOLATION_LEVELS, parse_duration};
 const WRITES: &str = "insert update delete merge upsert truncate create alter drop grant revoke comment refresh reindex vacuum \
                       analyze cluster lock call do load add import checkpoint stop";
 
+/// With their command tags. Pools send them when a connection is returned.
+const NEEDLESS_RESETS: &[(&str, &str)] = &[
+    ("unlisten *", "UNLISTEN"),
+    ("discard temp|temporary", "DISCARD TEMP"),
+    ("discard plans", "DISCARD PLANS"),
+    ("discard sequences", "DISCARD SEQUENCES"),
+    ("set session authorization default", "SET"),
+    ("reset session authorization", "RESET"),
+    ("reset role", "RESET"),
+];
+
 /// A statement that is refused is an error in its place, so that those before it still run.
 pub(crate) fn parse(sql: &str) -> Result<Vec<Result<Command>>> {
     let tokens = tokens::tokenize(sql)?;
@@ -167,18 +178,26 @@ impl<'a> Parser<'a> {
             [open, inner @ .., close] if open.is("(") && close.is(")") => Parser(inner).whole(Parser::source)?,
             _ => Parser(subject).whole(Parser::relation).and_then(|_| select_all(subject))?,
         };
-        let mut format = CopyFormat::default();
+        let (mut is_csv, mut has_header, mut is_binary) = (false, false, false);
         while !self.0.is_empty() {
             if self.take("csv|'csv'") {
-                format.is_csv = true;
+                is_csv = true;
+            } else if self.take("binary|'binary'|\"binary\"") {
+                is_binary = true;
             } else if self.take("header") {
-                format.has_header = self.flag();
+                has_header = self.flag();
             } else if !self.take("with|(|)|,|format|text|'text'") {
                 return Err(Error::unsupported(format!("the COPY option {}", self.keyword()))
-                    .hint("the options are FORMAT text, FORMAT csv and HEADER"));
+                    .hint("the options are FORMAT text, csv or binary, and HEADER"));
             }
         }
-        Ok(Command::Read(source, Target::Copy(format)))
+        if is_binary && (is_csv || has_header) {
+            return Err(Error::new(Code::Syntax, "a binary COPY cannot have CSV or HEADER").hint("remove one of the options"));
+        }
+        Ok(Command::Read(
+            source,
+            Target::Copy(if is_binary { CopyFormat::Binary } else { CopyFormat::Lines { is_csv, has_header } }),
+        ))
     }
 
     fn declare(&mut self) -> Result<Command> {
@@ -226,6 +245,8 @@ impl<'a> Parser<'a> {
             Control::Savepoint(self.name()?)
         } else if self.take("release savepoint") || self.take("release") {
             Control::Release(self.name()?)
+        } else if let Some((_, tag)) = NEEDLESS_RESETS.iter().find(|(phrase, _)| self.take(phrase)) {
+            Control::Nothing(tag)
         } else if self.take("set") {
             self.set()?
         } else if self.take("reset") {
@@ -266,6 +287,16 @@ impl<'a> Parser<'a> {
         self.take("=|to");
         if self.take("default|local") {
             return Ok(Control::Set { name, value: None, is_local });
+        }
+        if name == "timezone" && self.take("interval") {
+            let invalid = self.expected("an offset such as '+02:00'");
+            let offset = Some(self.string()?).filter(|offset| offset.contains(':')).ok_or(invalid)?;
+            self.take("hour to minute");
+            // An interval counts eastwards, and the setting westwards.
+            let value = offset
+                .strip_prefix('-')
+                .map_or_else(|| format!("-{}", offset.trim_start_matches('+')), |rest| format!("+{rest}"));
+            return Ok(Control::Set { name, value: Some(value), is_local });
         }
         if self.0.is_empty() {
             return Err(self.expected("a value"));
