@@ -249,10 +249,13 @@ impl<'a> Changes<'a> {
         kept.settle()?;
         let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
         for column in keys.merging_columns() {
+            // Rows that refer to a key also match its new spelling.
+            self.connection.execute("SET foreign_key_checks = 0")?;
             self.connection.execute(&format!(
                 "UPDATE {table} AS target JOIN {name} kept ON {is_kept} SET target.{column} = kept.{column} \
                  WHERE CAST(target.{column} AS BINARY) <> CAST(kept.{column} AS BINARY)"
             ))?;
+            self.connection.execute("SET foreign_key_checks = 1")?;
         }
         let sweep = (format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})"), name);
         if is_referenced {
