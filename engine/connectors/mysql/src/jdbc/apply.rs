@@ -136,10 +136,6 @@ impl Table {
         connection.execute("SET foreign_key_checks = 0")?;
         for upserts in upserts.chunks(DELETES_MAX) {
             let is_taken = has_key(self.layout.key_columns(), self.layout.key_columns(), upserts.iter().map(Change::key));
-            if self.layout.ignores_spelling {
-                let is_same = has_key(self.layout.key_columns(), &self.layout.key, upserts.iter().map(Change::key));
-                connection.execute(&format!("DELETE FROM {} WHERE {is_taken} AND NOT ({is_same})", self.layout.table))?;
-            }
             for deletes in deletes.chunks(DELETES_MAX) {
                 connection.execute(&format!("{} AND {is_taken}", self.layout.delete(deletes)))?;
             }

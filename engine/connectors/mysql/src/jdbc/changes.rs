@@ -31,9 +31,6 @@ pub struct Layout {
     pub has_all_columns: bool,
     /// Whether a foreign key refers to the table.
     pub is_referenced: bool,
-    /// Whether an upsert takes over a row whose key has another spelling.
-    #[serde(skip)]
-    pub ignores_spelling: bool,
 }
 
 impl Layout {
@@ -62,7 +59,7 @@ impl Layout {
         let ([first, others @ ..], 1..) = (&self.columns[..], self.key.len()) else { return insert };
         // The clause applies to a duplicate in any unique index. If that is another key's row, the sum overflows.
         let mut is_same = Vec::from_iter(self.key_columns().iter().map(|name| format!("{name} <=> VALUES({name})")));
-        let spelled = self.merging_columns().filter(|_| !self.ignores_spelling);
+        let spelled = self.merging_columns();
         is_same.extend(spelled.map(|name| format!("CAST({name} AS BINARY) <=> CAST(VALUES({name}) AS BINARY)")));
         let guarded = format!("{first} = IF(~0 + (NOT ({})), VALUES({first}), NULL)", is_same.join(" AND "));
         let updates = Vec::from_iter([guarded].into_iter().chain(others.iter().map(|name| format!("{name} = VALUES({name})"))));

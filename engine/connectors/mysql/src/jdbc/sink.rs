@@ -4,10 +4,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use arrow::datatypes::SchemaRef;
-use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::Epoch;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::jdbc::{DEAD_LETTER_TABLE, Delivery, SCHEMA_EVOLUTION};
@@ -29,8 +29,6 @@ use crate::catalog::Column;
 const COMMIT_TABLE: &str = "sink.commit-table";
 /// At least once, a key's old and new spelling share a transaction if their epoch is no larger than this.
 const EPOCH_BYTES_MAX: usize = 64 << 20;
-/// Within this time after a restart, the runtime has undone what the last run wrote after its checkpoint.
-const UNDO_TIME_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct Settings {
@@ -94,7 +92,6 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
 #[derive(Clone, Default)]
 struct Run {
     is_exactly_once: bool,
-    is_restart: bool,
     /// `None` on workers that don't write.
     ledger: Option<Arc<Ledger>>,
 }
@@ -144,7 +141,19 @@ impl PlannedSink for Sink {
         settings.delivery.check(run)?;
         settings.unsent.store(0, Ordering::Relaxed);
         let ledger = (run.worker() == 0).then(|| Ledger::claim(settings, run)).transpose()?;
-        let merging = ledger.iter().flat_map(|ledger| ledger.target.merging_columns());
+        let mut merging = ledger.iter().flat_map(|ledger| ledger.target.merging_columns());
+        // A replay could not tell a later spelling of its key from another key.
+        if run.checkpoints.is_some()
+            && settings.checkpoints(run).is_none()
+            && let Some(Column { name, collation, .. }) = merging.next()
+        {
+            let message = format!(
+                "cannot write {} at least once: the collation {collation} of the key's column '{name}' takes different keys for one",
+                settings.table
+            );
+            return Err(Diagnostic::new(Code::Unsupported, message)
+                .hint("remove 'sink.delivery-guarantee', or alter the column to the collation utf8mb4_0900_bin"));
+        }
         for Column { name, collation, .. } in merging.filter(|column| !column.collation.ends_with("_bin")) {
             tracing::warn!(
                 sink = settings.name,
@@ -152,7 +161,7 @@ impl PlannedSink for Sink {
                 "the collation {collation} of the key's column '{name}' may take different keys, such as 'a' and 'A', for one; the sink then refuses the second"
             );
         }
-        *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), is_restart: false, ledger };
+        *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), ledger };
         Ok(())
     }
 
@@ -175,9 +184,7 @@ impl PlannedSink for Sink {
 
     fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let Some(ledger) = self.ledger() else { return Ok(Box::new(Idle)) };
-        let (mut layout, columns) = ledger.target.select(&schema);
-        // A replay may meet a later spelling of its keys.
-        layout.ignores_spelling = ledger.published.is_none() && lock(&self.run).is_restart;
+        let (layout, columns) = ledger.target.select(&schema);
         Ok(Box::new(Writer {
             settings: self.settings.clone(),
             outbox: ledger.published.as_ref().map(|published| published.outbox.writer()),
@@ -187,17 +194,14 @@ impl PlannedSink for Sink {
             has_layout: false,
             values: String::new(),
             batch: Batch::default(),
-            opened: Instant::now(),
             flushed: Instant::now(),
         }))
     }
 }
 
 impl TwoPhaseCommit for Sink {
-    fn begin_checkpoints(&self, _job: &str, number: u64) -> Result<bool> {
-        let mut run = lock(&self.run);
-        run.is_restart = number > 1;
-        Ok(run.is_exactly_once)
+    fn begin_checkpoints(&self, _job: &str, _number: u64) -> Result<bool> {
+        Ok(lock(&self.run).is_exactly_once)
     }
 
     fn commit(&self, version: u64, pieces: &[String]) -> Result<()> {
@@ -265,7 +269,6 @@ struct Writer {
     has_layout: bool,
     values: String,
     batch: Batch,
-    opened: Instant,
     flushed: Instant,
 }
 
@@ -315,7 +318,6 @@ impl SinkWriter for Writer {
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
         if self.is_full() || self.flushed.elapsed() >= self.settings.delivery.flush_interval {
             self.flush()?;
-            self.layout.ignores_spelling &= self.opened.elapsed() < UNDO_TIME_MAX;
         }
         Ok(())
     }

@@ -131,7 +131,6 @@ impl Target {
             key: self.key().map(|column| if is_spelled(column) { spelling(column) } else { identifier(&column.name) }).collect(),
             has_all_columns: false,
             is_referenced: self.is_referenced,
-            ignores_spelling: false,
         }
     }
 

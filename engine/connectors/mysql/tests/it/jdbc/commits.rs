@@ -149,7 +149,7 @@ fn a_commit_whose_answer_is_lost_counts_once() {
 #[test]
 fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
     let Some(server) = start() else { return };
-    shop(&server, KEYED);
+    shop(&server, &format!("ALTER DATABASE shop COLLATE utf8mb4_0900_bin; {KEYED}"));
     for (job, options) in [("once", ""), ("buffered", BUFFERED)] {
         let begin = |version, more: &str| Sink::begin(server.port, &run(&server, job, version), &format!("{options} {more}"));
         // The server keeps the time of a table's creation in seconds.
@@ -250,12 +250,10 @@ fn keys_that_a_collation_would_merge_are_refused() {
     replace("a=4").unwrap();
     assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["a=4", "x=a"]);
 
-    let buffered = Sink::begin(server.port, &run(&server, "other", 0), BUFFERED).unwrap();
-    buffered.prepare("A=6 a").unwrap();
-    assert_error(buffered.prepare("a=7"), Code::DatabaseRefused, "the collation takes for the same");
-    buffered.0.capabilities().two_phase_commit.unwrap().begin_checkpoints("other", 2).unwrap();
-    buffered.prepare("a=4").unwrap();
-    assert_eq!(rows(&server, "t"), "a=4", "a replay goes back to the earlier spelling");
+    assert_error(Sink::begin(server.port, &run(&server, "other", 0), BUFFERED), Code::Unsupported, "different keys for one");
+    let unchecked = Sink::begin(server.port, &JobRun::default(), "").unwrap();
+    unchecked.prepare("A=6 a").unwrap();
+    assert_error(unchecked.prepare("a=7"), Code::DatabaseRefused, "the collation takes for the same");
 }
 
 #[test]
