@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use arrow::array::{BooleanArray, RecordBatch};
 
+use super::scalar::as_text;
 use crate::batch::Weights;
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
@@ -181,21 +182,6 @@ impl<D: LineDecoder> LineFramer<D> {
         self.line = run.line;
         run.start()
     }
-}
-
-/// Like `from_utf8`, which is slower on ASCII.
-#[allow(unsafe_code, reason = "skips a second check")]
-#[inline]
-pub(super) fn as_text(bytes: &[u8]) -> Option<&str> {
-    let is_ascii = bytes.last_chunk::<32>().is_some_and(|last| {
-        let mut seen = *last;
-        for block in bytes.as_chunks::<32>().0 {
-            seen.iter_mut().zip(block).for_each(|(seen, byte)| *seen |= byte);
-        }
-        seen.iter().fold(0, |all, byte| all | byte) < 0x80
-    });
-    // SAFETY: ASCII is valid UTF-8.
-    if is_ascii { Some(unsafe { std::str::from_utf8_unchecked(bytes) }) } else { std::str::from_utf8(bytes).ok() }
 }
 
 impl<D: LineDecoder> Decoder for LineFramer<D> {

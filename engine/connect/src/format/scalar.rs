@@ -129,16 +129,23 @@ fn plain_decimal(text: &[u8], precision: u8, scale: i8) -> Option<i64> {
     whole.iter().chain(fraction).try_fold(0, add).map(|value| sign * value)
 }
 
-/// [`std::str::from_utf8`], but faster for the short ASCII texts of numbers and times.
+/// Like `from_utf8`, which is slower on ASCII.
 #[doc(hidden)]
-#[inline]
 #[allow(unsafe_code, reason = "skips a second check")]
-pub fn text_of(bytes: &[u8]) -> Option<&str> {
-    if !bytes.is_ascii() {
-        return std::str::from_utf8(bytes).ok();
-    }
-    // SAFETY: ASCII is UTF-8.
-    Some(unsafe { std::str::from_utf8_unchecked(bytes) })
+#[inline]
+pub fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_ascii = bytes.last_chunk::<32>().map_or_else(
+        || bytes.is_ascii(),
+        |last| {
+            let mut seen = *last;
+            for block in bytes.as_chunks::<32>().0 {
+                seen.iter_mut().zip(block).for_each(|(seen, byte)| *seen |= byte);
+            }
+            seen.iter().fold(0, |all, byte| all | byte) < 0x80
+        },
+    );
+    // SAFETY: ASCII is valid UTF-8.
+    if is_ascii { Some(unsafe { std::str::from_utf8_unchecked(bytes) }) } else { std::str::from_utf8(bytes).ok() }
 }
 
 /// A finite double; one that is too large is a [`Misfit::Range`]. `NaN`, `Infinity` and `-Infinity` are accepted.

@@ -8,7 +8,7 @@ use super::builders::{INLINE_BYTES, Texts};
 use super::columns::{Column, FieldSet, Kind};
 use super::filter::Condition;
 use super::json::strings::{self, Escapes};
-use super::lines::as_text;
+use super::scalar::as_text;
 use super::vector::Vector;
 
 /// One for each bit of a mask. Their input is still in the first cache when they are appended.

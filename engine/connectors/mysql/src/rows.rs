@@ -16,7 +16,7 @@ use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{Rejected, SourceBatch};
 use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, TextRules, flaw};
 use tiderace_connect::format::rejected;
-use tiderace_connect::format::scalar::{parse_timestamp, text_of};
+use tiderace_connect::format::scalar::{as_text, parse_timestamp};
 
 use crate::options::{Origin, Settings};
 
@@ -159,7 +159,7 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
         }
         (Form::Bits, _) => Some(bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).to_string().into()),
         (Form::Text(encoding), _) if form != Form::UTF8 => encoding.decode_without_bom_handling_and_without_replacement(bytes),
-        _ => text_of(bytes).map(Cow::from),
+        _ => as_text(bytes).map(Cow::from),
     };
     let Some(text) = text else {
         column.append_filler();

@@ -1,6 +1,6 @@
 //! The fields of a server's message, read in place.
 
-use tiderace_connect::format::scalar::text_of;
+use tiderace_connect::format::scalar::as_text;
 
 use crate::fault::{Fault, PgResult};
 
@@ -38,7 +38,7 @@ impl<'a> Body<'a> {
     fn text(&mut self, length: usize) -> PgResult<&'a str> {
         let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::protocol)?;
         self.0 = rest;
-        text_of(first).ok_or_else(Fault::protocol)
+        as_text(first).ok_or_else(Fault::protocol)
     }
 
     /// A NUL-terminated string.
