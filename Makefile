@@ -39,7 +39,7 @@ services: ## Also install the servers, clients and browser that tests use
 	@e2e/services/sql-clients.sh install
 	@e2e/services/browser.sh install
 
-run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Iceberg, MongoDB and MySQL)
+run: setup ## Build in release mode and run an example job (FEATURES=full adds Delta Lake, Flight SQL, Iceberg, MongoDB and MySQL)
 	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
 	@echo
 	"$(TIDERACE)" run examples/bids-by-channel.yaml -D events=$(EVENTS)

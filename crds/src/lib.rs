@@ -45,7 +45,7 @@ pub mod v1alpha1 {
     pub use crate::autoscale::{Autoscale, AutoscaleStatus, Rescale, RescaleResult, ScaleDown};
     pub use crate::manifest::Manifest;
     pub use crate::resources::{Cores, MemorySize};
-    pub use crate::serving::{ServingRole, ServingSpec, ServingStatus, ServingTls};
+    pub use crate::serving::{ReaderResources, ServingRole, ServingSpec, ServingStatus, ServingTls};
     pub use crate::sql::{ConfigMapKey, SecretKey, Sql};
     pub use crate::state_spec::{RestoreFrom, SnapshotSettings};
     pub use crate::state_status::{

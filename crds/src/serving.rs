@@ -19,6 +19,15 @@ pub struct ServingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemorySize>,
 
+    /// The number of readers: pods that copy the views, and answer through restarts of the job. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 32))]
+    pub replicas: Option<u32>,
+
+    /// The size of each reader. Defaults to that of a worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ReaderResources>,
+
     /// The server's certificate. By default the operator issues one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ServingTls>,
@@ -33,6 +42,21 @@ pub struct ServingSpec {
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub roles: Vec<ServingRole>,
+}
+
+/// The requests and limits of a reader.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReaderResources {
+    /// Whole cores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 64))]
+    pub cpu: Option<u32>,
+
+    /// Half of it is for views and queries. Further rows go to the node's disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemorySize>,
 }
 
 /// A certificate of your own.
@@ -99,6 +123,12 @@ pub struct ServingStatus {
     /// The pod that the Service selects while it does the work of worker 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_pod: Option<String>,
+    /// DNS name of the readers' Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reader_host: Option<String>,
+    /// The number of readers that answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_readers: Option<u32>,
 }
 
 /// A role with its password: an item of the list in [`ROLES_FILE`](crate::admin::ROLES_FILE).
@@ -121,6 +151,15 @@ pub struct RoleEntry {
 }
 
 impl RoleEntry {
+    /// The role of readers. No role of a manifest can have this name.
+    pub const READER: &str = "tiderace.reader";
+
+    /// The entry with which readers copy all views.
+    #[must_use]
+    pub fn of_readers(password: String) -> Self {
+        Self { name: Self::READER.to_owned(), password, select: vec!["*".to_owned()], insert: Vec::new(), monitor: false }
+    }
+
     /// The entry for a role of the manifest.
     #[must_use]
     pub fn new(role: &ServingRole, password: &str) -> Self {

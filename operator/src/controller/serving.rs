@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::api::Api;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use kube::api::{Api, ListParams};
 use kube::core::ObjectMeta;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tiderace_crds::admin::{HTTPS_PORT, ROLES_FILE, RoleEntry, SQL_PORT};
 use tiderace_crds::v1alpha1::{ServingRole, ServingSpec, ServingStatus, StreamingJobStatus};
 
@@ -33,8 +34,10 @@ pub(crate) struct ServingChanges {
     /// The hash of the Secret as it is stored. The private key salts it.
     pub digest: Option<String>,
     writes: Vec<Value>,
-    /// Kinds and objects.
-    deletions: Vec<(&'static str, ObjectMeta)>,
+    /// API versions, kinds and objects.
+    deletions: Vec<(String, String, ObjectMeta)>,
+    /// The pods that mount the Secret beside the workers.
+    pub readers: Vec<Pod>,
 }
 
 /// The user's Secrets that `serving` refers to.
@@ -62,8 +65,12 @@ impl ServingChanges {
         self.writes.push(wanted);
     }
 
-    fn remove(&mut self, job: &Job, kind: &'static str, found: Option<ObjectMeta>) {
-        self.deletions.extend(found.filter(|metadata| is_owned_by(metadata, &job.uid)).map(|metadata| (kind, metadata)));
+    fn remove(&mut self, job: &Job, version: &str, kind: &str, found: Option<ObjectMeta>) {
+        self.deletions.extend(
+            found
+                .filter(|metadata| is_owned_by(metadata, &job.uid))
+                .map(|metadata| (version.to_owned(), kind.to_owned(), metadata)),
+        );
     }
 
     /// A role without a password is left out, so deleting its Secret revokes it.
@@ -112,19 +119,73 @@ impl Context {
         let map = maps.get_opt(&names::ca_config_map(&job.name)).await?.map(|map| (map.metadata, map.data.unwrap_or_default()));
         match ca.get(CA_CERTIFICATE).filter(|_| is_issued) {
             Some(authorities) => changes.compare(job, input.ca_config_map(authorities), map),
-            None => changes.remove(job, "ConfigMap", map.map(|(metadata, _)| metadata)),
+            None => changes.remove(job, "v1", "ConfigMap", map.map(|(metadata, _)| metadata)),
         }
+        self.observe_object(job, input.ingest_service(), job.spec.serving.is_some(), &mut changes).await?;
+        let ready_readers = self.observe_readers(job, &input, &mut changes).await?;
         if job.spec.serving.is_some() {
             let status = changes.status.insert(ServingStatus::default());
             (status.host, status.sql_port, status.https_port) =
                 (names::sql_host(&job.name, &job.namespace), SQL_PORT, HTTPS_PORT);
+            status.reader_host = ready_readers.map(|_| format!("{}.{}.svc", names::readers(&job.name), job.namespace));
+            status.ready_readers = ready_readers;
             status.ca_config_map = is_issued.then(|| names::ca_config_map(&job.name));
         } else {
             let service = self.api("v1", "Service", &job.namespace).get_metadata_opt(&names::sql_service(&job.name)).await?;
-            changes.remove(job, "Service", service.map(|service| service.metadata));
+            changes.remove(job, "v1", "Service", service.map(|service| service.metadata));
             changes.status.take_if(|_| changes.writes.is_empty() && changes.deletions.is_empty());
         }
         Ok(changes)
+    }
+
+    /// Plans to write or delete an object, and returns it as it is stored. The job runs without it if its name is taken.
+    async fn observe_object(
+        &self,
+        job: &Job,
+        object: Value,
+        is_wanted: bool,
+        changes: &mut ServingChanges,
+    ) -> Result<Option<Value>, kube::Error> {
+        let [version, kind, name] =
+            [&object["apiVersion"], &object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default());
+        let found = self.api(version, kind, &job.namespace).get_opt(name).await?;
+        let (metadata, stored) = found.map(|found| (found.metadata, found.data)).unzip();
+        if let Some(problem) = metadata.as_ref().and_then(|metadata| foreign_metadata(metadata, kind, &job.uid)) {
+            changes.warnings.extend(is_wanted.then_some(problem));
+            return Ok(None);
+        }
+        if !is_wanted {
+            changes.remove(job, version, kind, metadata);
+        } else if kind != "PodMonitor" || self.api(version, kind, &job.namespace).get_metadata_opt(&job.name).await?.is_some() {
+            // A cluster without PodMonitors has none for the workers either.
+            let is_scaled = stored.as_ref().is_some_and(|stored| stored["spec"]["replicas"] != object["spec"]["replicas"]);
+            changes.compare(job, object, metadata.filter(|_| !is_scaled).map(|metadata| (metadata, Contents::new())));
+        }
+        Ok(stored)
+    }
+
+    /// The number of ready readers, while the job wants readers or has any of their objects.
+    async fn observe_readers(
+        &self,
+        job: &Job,
+        input: &TemplateInput<'_>,
+        changes: &mut ServingChanges,
+    ) -> Result<Option<u32>, kube::Error> {
+        let serving = job.spec.serving.clone().unwrap_or_default();
+        let mut ready = (serving.replicas > Some(0)).then_some(0);
+        // The status says so first, so that no object is forgotten.
+        if changes.status.as_ref().is_none_or(|status| status.reader_host.is_none()) {
+            return Ok(ready);
+        }
+        for (object, is_wanted) in input.reader_objects(&serving) {
+            let stored = self.observe_object(job, object, is_wanted, changes).await?;
+            ready = ready.max(stored.map(|stored| stored["status"]["readyReplicas"].as_u64().unwrap_or(0) as u32));
+        }
+        let selector =
+            Vec::from_iter(names::reader_selector(&job.name).iter().map(|(key, value)| format!("{key}={value}"))).join(",");
+        changes.readers =
+            Api::namespaced(self.client.clone(), &job.namespace).list(&ListParams::default().labels(&selector)).await?.items;
+        Ok(ready)
     }
 
     /// Without `spec.serving` the Secret stays, with no roles: a rollback may mount it again.
@@ -147,7 +208,8 @@ impl Context {
         let issue = || certificates::for_clients(&job.name, &job.namespace, ca, stored, self.options.lifetimes, self.now());
         // A broken CA is repaired by this pass, which causes another.
         let Some((certificate, key)) = own.or_else(issue) else { return Ok(()) };
-        let roles: Vec<RoleEntry> = serving.roles.iter().filter_map(|role| changes.entry(role, &secrets)).collect();
+        let mut roles: Vec<RoleEntry> = serving.roles.iter().filter_map(|role| changes.entry(role, &secrets)).collect();
+        roles.extend((serving.replicas > Some(0)).then(|| reader_role(stored, ca)));
         let data = BTreeMap::from([(ROLES_FILE, json!(roles).to_string()), (CERTIFICATE, certificate), (KEY, key)]);
         changes.compare(job, input.secret(&name, "Opaque", &data), found);
         Ok(())
@@ -160,13 +222,23 @@ impl Context {
         for object in &changes.writes {
             self.apply(job, object).await?;
         }
-        for (kind, metadata) in &changes.deletions {
+        for (version, kind, metadata) in &changes.deletions {
             let name = metadata.name.as_deref().unwrap_or_default();
-            let deleted = self.api("v1", kind, &job.namespace).delete(name, &only(&uid_of(metadata))).await;
+            let deleted = self.api(version, kind, &job.namespace).delete(name, &only(&uid_of(metadata))).await;
             gone(deleted.map(drop)).or_else(at(format!("deleting the {kind} {name}")))?;
         }
         Ok(())
     }
+}
+
+/// Its password is derived from the CA's key, which no pod has, and then kept.
+fn reader_role(stored: Option<&Contents>, ca: &Contents) -> RoleEntry {
+    let roles: Option<Vec<RoleEntry>> = stored.and_then(|stored| serde_json::from_str(stored.get(ROLES_FILE)?).ok());
+    let derived =
+        || Sha256::digest(json!([RoleEntry::READER, ca]).to_string()).iter().map(|byte| format!("{byte:02x}")).collect();
+    RoleEntry::of_readers(
+        roles.into_iter().flatten().find(|role| role.name == RoleEntry::READER).map_or_else(derived, |role| role.password),
+    )
 }
 
 fn digest(metadata: &ObjectMeta) -> Option<String> {

@@ -279,16 +279,23 @@ pub(crate) fn for_clients(
     now: Timestamp,
 ) -> Option<(String, String)> {
     let (authorities, signer, key) = signer_of(ca)?;
-    stored.filter(|stored| is_good(stored, authorities, now)).and_then(server_pair).or_else(|| {
-        let (service, host) = (names::sql_service(job), names::sql_host(job, namespace));
+    let has_all_names = |(certificate, _): &(String, String)| {
+        let chain = tiderace_tls::certificates(CERTIFICATE, certificate.as_bytes()).unwrap_or_default();
+        chain.first().is_some_and(|leaf| tiderace_tls::has_name(leaf, &names::readers(job)))
+    };
+    stored.filter(|stored| is_good(stored, authorities, now)).and_then(server_pair).filter(has_all_names).or_else(|| {
+        let services = [names::sql_service(job), names::ingest_service(job), names::readers(job)];
+        let spellings = |name: String| {
+            [
+                format!("{name}.{namespace}.svc"),
+                format!("{name}.{namespace}.svc.cluster.local"),
+                format!("{name}.{namespace}"),
+                name,
+            ]
+        };
         // `localhost` is for forwarded ports.
-        let all = vec![
-            host.clone(),
-            format!("{host}.cluster.local"),
-            format!("{service}.{namespace}"),
-            service,
-            "localhost".to_owned(),
-        ];
+        let (host, all) =
+            (names::sql_host(job, namespace), services.into_iter().flat_map(spellings).chain(["localhost".to_owned()]).collect());
         let issuer = Issuer::from_ca_cert_pem(&signer, &key).ok()?;
         leaf(&issuer, &host, all, vec![ExtendedKeyUsagePurpose::ServerAuth], lifetimes, now).ok()
     })

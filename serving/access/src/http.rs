@@ -68,17 +68,27 @@ impl IntoResponse for HttpError {
 }
 
 impl Access {
-    /// Authenticates a request, after [`refuse_cross_site`]. The client's address is its `ConnectInfo<SocketAddr>`.
-    pub fn authenticate(&self, request: &Parts) -> Result<Login, HttpError> {
-        refuse_cross_site(request)?;
+    /// Checks the Basic credentials of a request.
+    pub fn log_in_request(&self, request: &Parts) -> Result<Login, Diagnostic> {
         let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
         let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
-        let login = match credentials(&request.headers) {
+        match credentials(&request.headers) {
             Some((role, password)) => self.log_in(address, &role, &password),
             None => Err(Diagnostic::new(Code::LoginFailed, "the request has no role and password")
                 .hint("use HTTP Basic authentication, as in `curl -u ROLE:PASSWORD`")),
-        };
-        login.map_err(|error| {
+        }
+    }
+
+    /// Whether the request has Basic credentials.
+    #[must_use]
+    pub fn has_credentials(request: &Parts) -> bool {
+        credentials(&request.headers).is_some()
+    }
+
+    /// Authenticates a request, after [`refuse_cross_site`]. The client's address is its `ConnectInfo<SocketAddr>`.
+    pub fn authenticate(&self, request: &Parts) -> Result<Login, HttpError> {
+        refuse_cross_site(request)?;
+        self.log_in_request(request).map_err(|error| {
             let mut refusal = HttpError::from(error);
             if refusal.status == StatusCode::TOO_MANY_REQUESTS {
                 return refusal.retry_after(WINDOW.as_secs());

@@ -72,6 +72,12 @@ impl From<Diagnostic> for Error {
     }
 }
 
+impl From<Error> for Diagnostic {
+    fn from(error: Error) -> Self {
+        error.diagnostic
+    }
+}
+
 impl From<ArrowError> for Error {
     fn from(error: ArrowError) -> Self {
         Self::new(Code::InvalidCast, error.to_string())

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use crate::error::{Error, Result};
 use crate::limits::WRITE_TIMEOUT;
+use crate::replicas::{REPLICA_PATH, replicate};
 use crate::server::Server;
 use crate::sql::command::{Name, Subscribe};
 use crate::sql::parser::parse_filter;
@@ -47,9 +48,9 @@ struct Options {
 }
 
 impl Server {
-    /// Serves `GET /v1/views/{name}/changes`. It checks the login itself, and needs `ConnectInfo<SocketAddr>`.
+    /// Serves `GET /v1/views/{name}/changes`, and the stream for readers. It checks the login itself, and needs `ConnectInfo<SocketAddr>`.
     pub fn router(&self) -> Router {
-        Router::new().route("/v1/views/{name}/changes", get(changes)).with_state(self.clone())
+        Router::new().route("/v1/views/{name}/changes", get(changes)).route(REPLICA_PATH, get(replicate)).with_state(self.clone())
     }
 }
 
@@ -76,6 +77,8 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
     }
     let (mut reader, slot) = server.admit(login)?;
     options.read.iter().try_for_each(|read| reader.catalog.settings.set("tiderace.read", read, false))?;
+    let writes = request.headers.get("tiderace-after").map(|tokens| String::from_utf8_lossy(tokens.as_bytes()));
+    writes.iter().try_for_each(|tokens| reader.catalog.settings.set("tiderace.after", tokens, false))?;
     let last_id = request.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let (view, has_snapshot) = (Name { text: view, is_quoted: false }, options.snapshot.unwrap_or(true));
     let filter = options.condition.map(|condition| parse_filter(&reader.catalog.view(&view)?.name, &condition)).transpose()?;

@@ -16,6 +16,13 @@ pub struct JobInfo {
     pub(crate) status: Box<dyn Fn() -> Vec<(String, String)> + Send + Sync>,
 }
 
+/// Without tables or a status.
+impl Default for JobInfo {
+    fn default() -> Self {
+        Self { tables: Vec::new(), sources: Vec::new(), sinks: Vec::new(), status: Box::new(Vec::new) }
+    }
+}
+
 impl JobInfo {
     /// Describes a plan that still has its graph.
     #[must_use]
@@ -39,7 +46,10 @@ pub(crate) struct Run {
     pub name: String,
     pub views: Views,
     pub job: JobInfo,
+    /// Closes the connections.
     pub ended: CancellationToken,
+    /// Also canceled when a reader gets other views, to which its connections move.
+    pub replaced: CancellationToken,
 }
 
 pub(crate) fn run_ended() -> Error {

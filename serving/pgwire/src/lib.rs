@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
+mod client;
 mod cursor;
 mod error;
 mod events;
@@ -21,6 +22,7 @@ mod limits;
 mod listener;
 mod login;
 mod reader;
+mod replicas;
 mod server;
 mod session;
 mod settings;
@@ -31,7 +33,9 @@ mod text_rows;
 mod values;
 mod wire;
 
+pub use client::{Batches, Client, Following};
 pub use job::JobInfo;
 pub use login::Tls;
-pub use server::Server;
+pub use replicas::REPLICA_PATH;
+pub use server::{OtherProtocol, Server};
 pub use text_rows::TextRows;

@@ -21,6 +21,8 @@ pub(crate) const CHAIN_TOKENS_MAX: usize = 2000;
 /// The same for `a + b + …`. The time to plan it grows faster than its length, and planning can't be canceled.
 pub(crate) const TERM_TOKENS_MAX: usize = 250;
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a read waits for the writes of `tiderace.after`.
+pub(crate) const WRITE_WAIT: Duration = Duration::from_secs(25);
 /// How long a transaction or a cursor may keep a version of the views in memory.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may accept no bytes of its result.

@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tiderace_base::error::Code;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::{Error, Result};
 use crate::limits::{LOGIN_TIMEOUT, LOGINS_MAX};
@@ -18,6 +19,8 @@ use crate::server::Server;
 use crate::session::Session;
 use crate::wire::Wire;
 
+/// Of TLS and of HTTP/2. PostgreSQL's first byte is 0.
+const OTHER_FIRST_BYTES: [u8; 2] = [0x16, b'P'];
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 /// Frees the slot of a client whose machine has vanished.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new().with_time(Duration::from_secs(60));
@@ -28,6 +31,8 @@ impl Server {
         let mut connections = JoinSet::new();
         // Dropping a sender ends its login, so idle sockets can't keep real clients out.
         let mut logins: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+        // Their calls take the slots, so idle ones need a limit of their own.
+        let others = Arc::new(Semaphore::new(self.connections_max() + LOGINS_MAX));
         loop {
             let accepted = listener.accept().await.inspect_err(|error| tracing::warn!(%error, "cannot accept a SQL connection"));
             let Ok((socket, peer)) = accepted else {
@@ -41,17 +46,39 @@ impl Server {
             }
             let (login, evicted) = oneshot::channel();
             logins.push_back(login);
-            connections.spawn(connection(self.clone(), socket, peer.ip(), tls.clone(), evicted));
+            connections.spawn(connection(self.clone(), socket, peer.ip(), tls.clone(), evicted, others.clone()));
         }
     }
 }
 
-async fn connection(server: Server, socket: TcpStream, address: IpAddr, tls: Option<Tls>, evicted: oneshot::Receiver<()>) {
+async fn connection(
+    server: Server,
+    socket: TcpStream,
+    address: IpAddr,
+    tls: Option<Tls>,
+    mut evicted: oneshot::Receiver<()>,
+    others: Arc<Semaphore>,
+) {
     if socket.set_nodelay(true).and_then(|()| SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)).is_err() {
         return;
     }
+    let (deadline, mut first) = (Instant::now() + LOGIN_TIMEOUT, [0]);
+    tokio::select! {
+        _ = timeout_at(deadline, socket.peek(&mut first)) => {}
+        _ = &mut evicted => return,
+    }
+    if let Some(accept) = server.other_protocol.filter(|_| OTHER_FIRST_BYTES.contains(&first[0])) {
+        let rest = tokio::select! {
+            rest = timeout_at(deadline, accept(server, socket, tls)) => rest.ok().flatten(),
+            _ = evicted => None,
+        };
+        if let Some((rest, _permit)) = rest.zip(others.try_acquire_owned().ok()) {
+            rest.await;
+        }
+        return;
+    }
     let admitted = tokio::select! {
-        admitted = admit(&server, Wire::new(socket), address, tls) => admitted,
+        admitted = admit(&server, Wire::new(socket), address, tls, deadline) => admitted,
         _ = evicted => None,
     };
     let Some((mut wire, (reader, _slot))) = admitted else { return };
@@ -70,9 +97,15 @@ async fn connection(server: Server, socket: TcpStream, address: IpAddr, tls: Opt
     wire.close(outcome.err()).await;
 }
 
-async fn admit(server: &Server, mut wire: Wire, address: IpAddr, tls: Option<Tls>) -> Option<(Wire, Admitted)> {
+async fn admit(
+    server: &Server,
+    mut wire: Wire,
+    address: IpAddr,
+    tls: Option<Tls>,
+    deadline: Instant,
+) -> Option<(Wire, Admitted)> {
     let late = |_| Error::limit(format!("the login took longer than {} seconds", LOGIN_TIMEOUT.as_secs()), "connect again");
-    match timeout(LOGIN_TIMEOUT, login::log_in(server, &mut wire, address, tls)).await.map_err(late).flatten() {
+    match timeout_at(deadline, login::log_in(server, &mut wire, address, tls)).await.map_err(late).flatten() {
         Ok(Some(admitted)) => Some((wire, admitted)),
         other => {
             wire.close(other.err()).await;

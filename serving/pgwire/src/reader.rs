@@ -1,25 +1,25 @@
 //! Prepares and opens the statements that produce rows, for one client.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Fields, Schema};
 use datafusion::common::ScalarValue;
 use futures::{StreamExt, stream};
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_base::time::Zone;
 use tiderace_views::{Snapshot, Statement};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::catalog::scope::QueryScope;
 use crate::catalog::{Catalog, show};
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
-use crate::job::run_ended;
+use crate::job::{Run, run_ended};
 use crate::lease::Lease;
-use crate::limits::COLUMNS_MAX;
+use crate::limits::{COLUMNS_MAX, WRITE_WAIT};
 use crate::sql::command::{Query, Source, Subscribe};
 use crate::subscribe::{self, Changes};
 use crate::values::parameters::needs_more_digits;
@@ -31,6 +31,7 @@ const PLAN_BYTES_PER_ITEM: usize = 128;
 pub(crate) struct Reader {
     pub catalog: Catalog,
     plan_bytes: Arc<Semaphore>,
+    runs: watch::Receiver<Option<Arc<Run>>>,
     /// The snapshot of a `REPEATABLE READ` transaction, and when it expires.
     pinned: Option<(Lease<Snapshot>, Instant)>,
     /// Whether the transaction has read a view.
@@ -42,7 +43,17 @@ pub(crate) struct Reader {
 pub(crate) struct Description {
     pub columns: Columns,
     pub parameters: Vec<DataType>,
+    fields: Fields,
+    run: Weak<Run>,
     plan: Option<(Plan, OwnedSemaphorePermit)>,
+}
+
+impl Description {
+    pub fn schema(&self) -> Schema {
+        let named =
+            self.fields.iter().zip(self.columns.iter()).map(|(field, column)| field.as_ref().clone().with_name(&column.name));
+        Schema::new(Vec::from_iter(named))
+    }
 }
 
 /// The description of a prepared statement, and the values of its parameters.
@@ -55,8 +66,15 @@ struct Plan {
 }
 
 impl Reader {
-    pub fn new(catalog: Catalog, plan_bytes: Arc<Semaphore>) -> Self {
-        Self { catalog, plan_bytes, pinned: None, has_read: false }
+    pub fn new(catalog: Catalog, plan_bytes: Arc<Semaphore>, runs: watch::Receiver<Option<Arc<Run>>>) -> Self {
+        Self { catalog, plan_bytes, runs, pinned: None, has_read: false }
+    }
+
+    /// Moves on to the views that have replaced its own, unless a transaction needs these. Returns whether it did.
+    pub fn follow_replacement(&mut self) -> bool {
+        let may_move =
+            self.catalog.run.replaced.is_cancelled() && !self.catalog.run.ended.is_cancelled() && self.pinned.is_none();
+        may_move.then(|| self.runs.borrow().clone()).flatten().map(|run| self.catalog.run = run).is_some()
     }
 
     pub async fn describe(&self, source: &Source, declared: &[Option<DataType>]) -> Result<Description> {
@@ -70,7 +88,60 @@ impl Reader {
             Source::Subscribe(Subscribe { filter: Some(query), .. }) => self.describe_query(query, declared).await?,
             _ => Description::default(),
         };
-        Ok(Description { columns: Column::all(&schema), ..of_filter })
+        Ok(Description {
+            columns: Column::all(&schema),
+            fields: schema.fields().clone(),
+            run: Arc::downgrade(&self.catalog.run),
+            ..of_filter
+        })
+    }
+
+    pub fn is_current(&self, description: &Description) -> bool {
+        description.run.as_ptr() == Arc::as_ptr(&self.catalog.run)
+    }
+
+    /// Describes a prepared statement again if the views were replaced.
+    pub async fn renew(&mut self, source: &Source, description: &mut Description) -> Result<()> {
+        self.settle(source).await?;
+        if !self.is_current(description) {
+            let renewed = self.describe(source, &Vec::from_iter(description.parameters.iter().cloned().map(Some))).await?;
+            if renewed.fields != description.fields {
+                // Drivers know this message, and prepare the statement again.
+                return Err(Error::new(Code::Unsupported, "cached plan must not change result type")
+                    .hint("the view was edited; prepare the statement again"));
+            }
+            *description = renewed;
+        }
+        Ok(())
+    }
+
+    /// Moves to the current views, and waits until they include the session's writes.
+    pub async fn settle(&mut self, source: &Source) -> Result<()> {
+        self.follow_replacement();
+        let reads_table = matches!(source, Source::Query(query) if query.has_from);
+        while reads_table && self.pinned.is_none() && !self.catalog.settings.writes().is_empty() {
+            let run = self.catalog.run.clone();
+            tokio::select! {
+                found = self.fresh_snapshot() => return found.map(drop),
+                () = run.replaced.cancelled() => {}
+            }
+            if !self.follow_replacement() {
+                return Err(run_ended());
+            }
+        }
+        Ok(())
+    }
+
+    async fn fresh_snapshot(&self) -> Result<Snapshot> {
+        let (settings, views) = (&self.catalog.settings, &self.catalog.run.views);
+        let late = |_| {
+            Error::new(
+                Code::QueryCanceled,
+                format!("the views still lack the write of tiderace.after after {} seconds", WRITE_WAIT.as_secs()),
+            )
+            .hint("the job is behind or stopped, or the token is another job's; try again, or RESET tiderace.after")
+        };
+        Ok(timeout(WRITE_WAIT, views.snapshot_after(settings.read(), &settings.writes())).await.map_err(late)??)
     }
 
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
@@ -78,7 +149,8 @@ impl Reader {
         let (columns, parameters) = (columns(&plan.statement), plan.statement.parameters().to_vec());
         let bytes = (query.sql.len() + columns.len()) * PLAN_BYTES_PER_ITEM;
         let permit = plan.reusable_in.and_then(|_| self.plan_bytes.clone().try_acquire_many_owned(bytes as u32).ok());
-        Ok(Description { columns, parameters, plan: permit.map(|permit| (plan, permit)) })
+        let (fields, run) = (plan.statement.schema().fields().clone(), Arc::downgrade(&self.catalog.run));
+        Ok(Description { columns, parameters, fields, run, plan: permit.map(|permit| (plan, permit)) })
     }
 
     /// Adds the types of the parameters of `ANY` and `ALL`, which the planner doesn't infer.
@@ -126,6 +198,9 @@ impl Reader {
     }
 
     pub async fn subscribe(&self, request: &Subscribe, prepared: Prepared<'_>) -> Result<Changes> {
+        if !self.catalog.settings.writes().is_empty() {
+            self.fresh_snapshot().await?;
+        }
         let Some(query) = &request.filter else { return subscribe::start(&self.catalog, request, None).await };
         let start = async { subscribe::start(&self.catalog, request, Some(self.bind(query, prepared).await?)).await };
         within(self.catalog.settings.statement_timeout(), start).await
@@ -177,7 +252,7 @@ impl Reader {
         if let Some((lease, deadline)) = &self.pinned {
             return lease.with(|snapshot| (snapshot.clone(), *deadline));
         }
-        let (snapshot, deadline) = (self.catalog.run.views.snapshot(self.catalog.settings.read()).await?, self.deadline());
+        let (snapshot, deadline) = (self.fresh_snapshot().await?, self.deadline());
         self.pinned = self.catalog.settings.is_repeatable().then(|| (Lease::new(snapshot.clone(), deadline), deadline));
         self.has_read = true;
         Ok((snapshot, deadline))
@@ -205,8 +280,10 @@ fn locate(error: Diagnostic, query: &Query) -> Error {
 
 /// Cancels `work` after `limit`.
 pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_| {
-        Err(Error::new(Code::QueryCanceled, format!("the statement took longer than statement_timeout ({limit:?})"))
-            .hint("filter by a key or an index, or move the work into a materialized view"))
-    })
+    timeout(limit, work).await.unwrap_or_else(|_| Err(timed_out(limit)))
+}
+
+pub(crate) fn timed_out(limit: Duration) -> Error {
+    Error::new(Code::QueryCanceled, format!("the statement took longer than statement_timeout ({limit:?})"))
+        .hint("filter by a key or an index, or move the work into a materialized view")
 }

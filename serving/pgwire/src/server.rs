@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::BoxFuture;
 use tiderace_access::{Access, Login};
 use tiderace_base::error::Code;
 use tiderace_views::Views;
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -13,12 +15,16 @@ use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::job::{JobInfo, Run};
 use crate::limits::{CONNECTIONS_MAX, PLAN_BYTES_MAX};
+use crate::login::Tls;
 use crate::reader::Reader;
 use crate::settings::Settings;
 use crate::slots::{Slot, Slots};
 
 /// The process id and the secret by which a client cancels its statement. Both are random.
 pub(crate) type CancelKey = (i32, i32);
+
+/// Takes a connection that begins with TLS or HTTP/2 through its login, and returns the rest of it.
+pub type OtherProtocol = fn(Server, TcpStream, Option<Tls>) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>>;
 
 /// Serves the views of a job across its runs. Clones share everything.
 #[derive(Clone)]
@@ -27,6 +33,8 @@ pub struct Server {
     pub(crate) access: Access,
     run: watch::Sender<Option<Arc<Run>>>,
     slots: Slots,
+    connections_max: usize,
+    pub(crate) other_protocol: Option<OtherProtocol>,
     plan_bytes: Arc<Semaphore>,
     cancels: Arc<Mutex<HashMap<CancelKey, watch::Sender<()>>>>,
 }
@@ -40,14 +48,42 @@ impl Server {
             access,
             run: watch::Sender::new(None),
             slots: Slots::default(),
+            connections_max: CONNECTIONS_MAX,
+            other_protocol: None,
             plan_bytes: Arc::new(Semaphore::new(PLAN_BYTES_MAX)),
             cancels: Arc::default(),
         }
     }
 
+    /// Also serves this protocol on its port.
+    #[must_use]
+    pub fn with_other_protocol(self, accept: OtherProtocol) -> Self {
+        Self { other_protocol: Some(accept), ..self }
+    }
+
+    /// Replaces the limit of 100 connections.
+    #[must_use]
+    pub fn with_connections_max(self, connections_max: usize) -> Self {
+        Self { connections_max, ..self }
+    }
+
+    /// The limit on connections and event streams.
+    #[must_use]
+    pub fn connections_max(&self) -> usize {
+        self.connections_max
+    }
+
+    /// Serves other views, and keeps the connections. Each moves with its next statement; subscriptions end with an error.
+    pub fn replace_views(&self, job_name: &str, views: Views, job: JobInfo) {
+        let ended = self.run.borrow().as_ref().map(|run| run.ended.clone()).unwrap_or_default();
+        let run = Run { name: job_name.to_owned(), views, job, replaced: ended.child_token(), ended };
+        self.run.send_replace(Some(Arc::new(run))).iter().for_each(|previous| previous.replaced.cancel());
+    }
+
     /// Serves a new run, and ends the previous one.
     pub fn start_run(&self, views: Views, job: JobInfo) {
-        self.replace_run(Some(Run { name: self.name.to_string(), views, job, ended: CancellationToken::new() }));
+        let ended = CancellationToken::new();
+        self.replace_run(Some(Run { name: self.name.to_string(), views, job, replaced: ended.child_token(), ended }));
     }
 
     /// Closes all connections, as the next run may undo what they have read.
@@ -71,11 +107,12 @@ impl Server {
     pub(crate) fn admit(&self, login: Login) -> Result<(Reader, Slot)> {
         let starting = || Error::new(Code::ViewNotServed, "the job is not running").state("57P03").hint("try again shortly");
         let run = self.run.borrow().clone().ok_or_else(starting)?;
-        let slot = self.slots.take(login.role()).ok_or_else(|| {
-            Error::limit(format!("the job already has {CONNECTIONS_MAX} connections"), "close some, or use a pool").state("53300")
+        let slot = self.slots.take(login.role(), self.connections_max).ok_or_else(|| {
+            Error::limit(format!("the server already has {} connections", self.connections_max), "close some, or use a pool")
+                .state("53300")
         })?;
         let catalog = Catalog { settings: Settings::new(run.views.zone()), run, login, process_id: 0 };
-        Ok((Reader::new(catalog, self.plan_bytes.clone()), slot))
+        Ok((Reader::new(catalog, self.plan_bytes.clone(), self.run.subscribe()), slot))
     }
 
     /// The receiver changes whenever [`Self::cancel`] is called with the key.

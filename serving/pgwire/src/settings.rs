@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tiderace_base::error::Code;
 use tiderace_base::time::Zone;
-use tiderace_views::Read;
+use tiderace_views::{Read, WriteToken};
 
 use crate::error::{Error, Result};
 use crate::limits::{NAME_BYTES_MAX, SNAPSHOT_TIMEOUT, STATEMENT_TIMEOUT};
@@ -36,6 +36,7 @@ enum Values {
     Timeout(Duration),
     Zone,
     SearchPath,
+    WriteTokens,
 }
 
 /// Name, default and allowed values.
@@ -62,6 +63,7 @@ const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("server_version_num", "150000", Values::Fixed(&[])),
     ("standard_conforming_strings", "on", Values::Fixed(&["true"])),
     ("statement_timeout", "30s", Values::Timeout(STATEMENT_TIMEOUT)),
+    ("tiderace.after", "", Values::WriteTokens),
     ("tiderace.read", "latest", Values::OneOf(&["latest", "committed"])),
     ("tiderace.snapshot_timeout", "60s", Values::Timeout(SNAPSHOT_TIMEOUT)),
     ("TimeZone", "UTC", Values::Zone),
@@ -129,6 +131,11 @@ impl Settings {
         if self.get("tiderace.read") == "committed" { Read::Committed } else { Read::Latest }
     }
 
+    /// The writes that reads wait for.
+    pub fn writes(&self) -> Vec<WriteToken> {
+        self.get("tiderace.after").split(',').filter_map(WriteToken::parse).collect()
+    }
+
     pub fn is_repeatable(&self) -> bool {
         matches!(self.get(ISOLATION), "repeatable read" | "serializable")
     }
@@ -157,6 +164,10 @@ impl Values {
                 duration if duration.subsec_millis() == 0 => Ok(format!("{}s", duration.as_secs())),
                 duration => Ok(format!("{}ms", duration.as_millis())),
             },
+            Self::WriteTokens if value.split_terminator(',').all(|token| WriteToken::parse(token).is_some()) => {
+                Ok(value.to_owned())
+            }
+            Self::WriteTokens => Err("the header Tiderace-Token of a webhook's response, or several with commas".to_owned()),
             Self::Zone => Ok(zone_name(parse_zone(value).ok_or("a name such as 'UTC' or 'Europe/Berlin'")?)),
             Self::SearchPath if value.split([',', ' ', '"']).any(|schema| schema == "public") => Ok(default.to_owned()),
             Self::SearchPath => Err("'public', the schema of all views".to_owned()),

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::limits::{CONNECTIONS_MAX, RESERVE_MAX, ROLE_RESERVE};
+use crate::limits::{RESERVE_MAX, ROLE_RESERVE};
 
 #[derive(Clone, Default)]
 pub(crate) struct Slots(Arc<Mutex<HashMap<String, usize>>>);
@@ -15,10 +15,10 @@ pub(crate) struct Slot {
 }
 
 impl Slots {
-    pub fn take(&self, role: &str) -> Option<Slot> {
+    pub fn take(&self, role: &str, count_max: usize) -> Option<Slot> {
         let mut counts = self.counts();
         let reserve = if counts.get(role).is_none_or(|own| *own < ROLE_RESERVE) { RESERVE_MAX } else { 0 };
-        if counts.values().sum::<usize>() >= CONNECTIONS_MAX + reserve {
+        if counts.values().sum::<usize>() >= count_max + reserve {
             return None;
         }
         *counts.entry(role.to_owned()).or_default() += 1;
@@ -46,11 +46,12 @@ impl Drop for Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::CONNECTIONS_MAX;
 
     #[test]
     fn a_role_that_takes_all_connections_leaves_a_reserve_for_each_other() {
         let slots = Slots::default();
-        let take_all = |role: &str| Vec::from_iter(std::iter::from_fn(|| slots.take(role)));
+        let take_all = |role: &str| Vec::from_iter(std::iter::from_fn(|| slots.take(role, CONNECTIONS_MAX)));
         let (greedy, other) = (take_all("till"), take_all("office"));
         assert_eq!((greedy.len(), other.len()), (CONNECTIONS_MAX, ROLE_RESERVE));
         let many: Vec<_> = (0..100).flat_map(|role| take_all(&role.to_string())).collect();

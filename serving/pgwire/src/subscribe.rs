@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catalog::Catalog;
 use crate::error::Result;
-use crate::job::run_ended;
+use crate::job::{Run, run_ended};
 use crate::sql::command::Subscribe;
 
 /// How long after the views' end the server may take to end a run that has failed.
@@ -22,11 +22,15 @@ const OUTCOME_WAIT: Duration = Duration::from_secs(1);
 
 /// A subscription that ends with an error unless the job has finished.
 pub(crate) struct Changes {
-    subscription: Subscription,
+    pub subscription: Subscription,
     ended: CancellationToken,
 }
 
 impl Changes {
+    pub fn new(subscription: Subscription, run: &Run) -> Self {
+        Self { subscription, ended: run.replaced.clone() }
+    }
+
     pub fn schema(&self) -> &SchemaRef {
         self.subscription.schema()
     }
@@ -55,7 +59,7 @@ pub(crate) async fn start(
         Some((query, values)) => views.subscribe_to_rows(&query, values, read, start).await?,
         None => views.subscribe(&view.name, read, start).await?,
     };
-    Ok(Changes { subscription, ended: catalog.run.ended.clone() })
+    Ok(Changes::new(subscription, &catalog.run))
 }
 
 pub(crate) fn schema(view: &Schema, has_progress: bool) -> SchemaRef {

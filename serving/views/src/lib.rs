@@ -8,6 +8,7 @@
 
 mod options;
 mod query;
+mod replica;
 mod status;
 mod store;
 mod subscription;
@@ -15,9 +16,10 @@ mod views;
 
 pub use options::Options;
 pub use query::{Explain, Rows, Scope, Statement};
+pub use replica::{Followed, Follower, ReplicaStream};
 pub use status::{ViewInfo, ViewState, ViewStatus};
-pub use store::{Read, Snapshot};
-pub use subscription::{Change, Start, Subscription};
+pub use store::{Read, Snapshot, WriteToken};
+pub use subscription::{Change, Delivered, Start, Subscription};
 #[doc(hidden)]
 pub use tiderace_planner::plan::served::CLIENT_TEXT;
 pub use views::Views;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
 use tiderace_base::error::Diagnostic;
+use tiderace_base::key::hash;
 
 /// A materialized view of the job.
 #[derive(Clone, Debug)]
@@ -17,6 +18,18 @@ pub struct ViewInfo {
     pub key: Vec<usize>,
     /// The name and columns of each index.
     pub indexes: Vec<(String, Vec<usize>)>,
+}
+
+impl ViewInfo {
+    /// Equal for views of one name whose rows are encoded alike.
+    pub(crate) fn identity(&self) -> u64 {
+        hash(format!("{} {:?}", self.signature(), self.key).as_bytes())
+    }
+
+    pub(crate) fn signature(&self) -> String {
+        let columns = Vec::from_iter(self.schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())));
+        format!("{} ({})", self.name, columns.join(", "))
+    }
 }
 
 /// Whether a view can be read.
@@ -55,8 +68,10 @@ pub struct ViewStatus {
     pub state: ViewState,
     /// Its rows.
     pub rows: u64,
-    /// The memory of its rows and indexes.
+    /// The size of its rows and indexes.
     pub bytes: u64,
+    /// How much of that is on disk.
+    pub disk_bytes: u64,
     /// The epoch of the version.
     pub epoch: u64,
     /// The time since the version was published.

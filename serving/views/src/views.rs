@@ -11,13 +11,16 @@ use tiderace_planner::plan::JobPlan;
 use tiderace_runtime::runtime::{FeedReader, ViewFeed};
 
 use crate::query::Executor;
+use crate::store::space::Space;
 use crate::store::{Store, Writer};
-use crate::{Options, Read, Scope, Snapshot, Start, Statement, Subscription, ViewInfo, ViewStatus};
+use crate::{
+    Delivered, Options, Read, ReplicaStream, Scope, Snapshot, Start, Statement, Subscription, ViewInfo, ViewStatus, WriteToken,
+};
 
 /// The served views of one run of a job. The last version stays readable after the run. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Views {
-    store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     executor: Arc<Executor>,
 }
 
@@ -30,7 +33,7 @@ impl Views {
             key: view.key().to_vec(),
             indexes: view.indexes(),
         });
-        let views = Self::new(infos.collect(), plan.settings.zone, options)?;
+        let views = Self::new(infos.collect(), plan.settings.zone, Space::new(options))?;
         let store = views.store.clone();
         let (feed, reader) = ViewFeed::new(store.copied().map(|view| store.infos[view].name.clone()).collect());
         let thread = std::thread::Builder::new().name("views".to_owned()).spawn(move || {
@@ -41,9 +44,9 @@ impl Views {
         Ok((views, feed))
     }
 
-    fn new(infos: Vec<ViewInfo>, zone: Zone, options: Options) -> Result<Self> {
-        let executor = Arc::new(Executor::new(options.query_bytes(), zone)?);
-        Ok(Self { store: Arc::new(Store::new(infos, options)?), executor })
+    pub(crate) fn new(infos: Vec<ViewInfo>, zone: Zone, space: Arc<Space>) -> Result<Self> {
+        let executor = Arc::new(Executor::new(space.options.query_bytes(), zone)?);
+        Ok(Self { store: Arc::new(Store::new(infos, space)?), executor })
     }
 
     /// All materialized views of the job, by name.
@@ -78,7 +81,25 @@ impl Views {
 
     /// Pins a version. Waits a few seconds if there is none yet.
     pub async fn snapshot(&self, read: Read) -> Result<Snapshot> {
-        self.store.snapshot(read).await
+        self.store.snapshot(read, &[]).await
+    }
+
+    /// Pins a version that includes these writes. It waits for them without a limit.
+    pub async fn snapshot_after(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
+        self.store.snapshot(read, writes).await
+    }
+
+    /// Returns a function that is told an origin, a number and an epoch, once the origin's writes before that number are in that
+    /// epoch or an earlier one.
+    pub fn write_listener(&self) -> impl Fn(u64, u64, u64) + Send + Sync + use<> {
+        let store = Arc::downgrade(&self.store);
+        move |origin, next, epoch| store.upgrade().iter().for_each(|store| store.expect_writes(origin, next, epoch))
+    }
+
+    /// The stream from which a reader copies the views that it may select.
+    pub fn replicate(&self, job: &str, may_select: impl Fn(&str) -> bool) -> ReplicaStream {
+        let views = Vec::from_iter((0..self.list().len()).filter(|view| may_select(&self.list()[*view].name)));
+        ReplicaStream::new(self.store.clone(), job, self.zone(), &views)
     }
 
     /// Plans one query. `declared` has the types that the client gave to `$1`, `$2`, ….
@@ -87,11 +108,24 @@ impl Views {
         self.executor.plan(move || Statement::new(&store, executor, &sql, &declared, &*scope)).await
     }
 
+    /// Runs short `work` on one of the threads that plan queries, which have large stacks.
+    pub async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+        self.executor.plan(work).await
+    }
+
     /// Follows the view with exactly this name. The caller checks the permission.
     pub async fn subscribe(&self, view: &str, read: Read, start: Start) -> Result<Subscription> {
-        let found = self.list().iter().position(|info| info.name == view);
+        Subscription::open(self.store.clone(), self.number(view)?, None, read, start).await
+    }
+
+    /// Continues a committed subscription with the next row. The caller checks the permission.
+    pub async fn subscribe_at(&self, view: &str, delivered: Delivered) -> Result<Subscription> {
+        Subscription::open_at(self.store.clone(), self.number(view)?, delivered).await
+    }
+
+    fn number(&self, view: &str) -> Result<usize> {
         let unknown = || Diagnostic::new(Code::UnknownView, format!("materialized view `{view}` does not exist"));
-        Subscription::open(self.store.clone(), found.ok_or_else(unknown)?, None, read, start).await
+        self.list().iter().position(|info| info.name == view).ok_or_else(unknown)
     }
 
     /// Follows the rows of `SELECT * FROM view WHERE condition`. The caller checks the permission.
@@ -111,7 +145,7 @@ fn copy(store: &Arc<Store>, mut reader: FeedReader) -> Result<()> {
     let mut writer = Writer::new(store.clone());
     while let Some(event) = reader.next() {
         writer.apply(event?)?;
-        while let Some(view) = writer.enforce_budget() {
+        while let Some(view) = writer.enforce_budget()? {
             reader.cancel(view);
         }
     }

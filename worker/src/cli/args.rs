@@ -102,6 +102,10 @@ pub(crate) enum Command {
     #[command(after_help = help::SERVE)]
     Serve(ServeArgs),
 
+    /// Copy a running job's views, and answer its clients through its restarts
+    #[command(after_help = crate::serve::reader::HELP)]
+    Read(crate::serve::reader::ReadArgs),
+
     /// List the SQL functions
     Functions(ListArgs),
 

@@ -71,6 +71,7 @@ impl Console {
                 let from_file = arguments.config.as_deref().map(|path| config_file::with_file(path, args::process_arguments()));
                 from_file.unwrap_or(Ok(arguments)).map_or_else(|error| self.refuse_alone(error), |all| serve::run(self, all))
             }
+            Command::Read(arguments) => serve::reader::run(self, &arguments),
             Command::Transfer(command) => transfer::run(self, command),
             Command::Functions(arguments) => self.rows(&listing::functions_text(arguments.format)),
             Command::Connectors(arguments) => match listing::connectors_text(arguments.name.as_deref(), arguments.list.format) {

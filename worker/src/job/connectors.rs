@@ -27,6 +27,8 @@ const FEATURES: &[fn(Connectors) -> Connectors] = &[
     tiderace_mongodb::register,
     #[cfg(feature = "mysql")]
     tiderace_mysql::register,
+    #[cfg(feature = "flight")]
+    tiderace_flight::register,
     #[cfg(feature = "schemas")]
     tiderace_schemas::register,
 ];

@@ -1,4 +1,4 @@
-//! A pod's part in `spec.serving`: the one that runs worker 0 opens the ports, and all others send it samples for the console.
+//! A pod's part in `spec.serving`: the one that runs worker 0 opens the ports, and all others send it webhooks and samples.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,7 @@ use tiderace_runner::group::standby_for;
 use tiderace_views::{ViewState, ViewStatus};
 
 use super::credentials::Credentials;
+use super::forwarder::Forwarder;
 use super::host::Host;
 use super::http::listener;
 use crate::cli::args::ServeArgs;
@@ -35,6 +36,8 @@ pub(crate) struct Clients {
     server: Mutex<Option<Arc<Server>>>,
     /// Those of the server.
     credentials: Mutex<Option<Credentials>>,
+    /// Has the HTTPS port while there is no server. Locked while either is opened.
+    forwarder: Mutex<Forwarder>,
     /// This worker, and those that it has taken over.
     workers: Mutex<BTreeMap<usize, Watched>>,
     is_reload_failing: AtomicBool,
@@ -50,8 +53,8 @@ impl Clients {
     /// Starts serving for the rest of the deploy epoch.
     pub(super) async fn start(host: &Arc<Host>, flags: &ServeArgs, ordinal: usize, transfer: Arc<Transfer>) -> Result<()> {
         let (flags, runtime) = (flags.clone(), tokio::runtime::Handle::current());
-        let (server, credentials, workers, is_reload_failing) = Default::default();
-        let this = Arc::new(Self { ordinal, flags, runtime, server, credentials, workers, is_reload_failing });
+        let (server, credentials, forwarder, workers, is_reload_failing) = Default::default();
+        let this = Arc::new(Self { ordinal, flags, runtime, server, credentials, forwarder, workers, is_reload_failing });
         if ordinal == 0 {
             this.open(host).await?;
         }
@@ -74,6 +77,8 @@ impl Clients {
 
     /// Opens the ports in place of worker 0, unless they are open. The job goes on without them if that fails.
     pub fn take_over(&self, host: &Host) -> Option<Arc<Server>> {
+        let mut forwarder = lock(&self.forwarder);
+        *forwarder = Forwarder::default();
         if self.server().is_none()
             && let Err(error) = self.runtime.block_on(self.open(host))
         {
@@ -84,6 +89,7 @@ impl Clients {
 
     /// Closes the ports and their connections, so that clients look for worker 0 again.
     pub fn close(&self, host: &Host) {
+        let _port = lock(&self.forwarder);
         let server = lock(&self.server).take();
         server.iter().for_each(|server| server.close());
         *lock(&self.credentials) = None;
@@ -101,11 +107,22 @@ impl Clients {
                 }
             } else {
                 let serving = host.group().and_then(|group| standby_for(&group.state(), 0)).unwrap_or(0);
+                self.forward_to(serving, &transfer.hosts());
                 transfer.send_samples(serving, &self.samples(host), &mut connection);
             }
             if !host.threads.pause(SAMPLE_INTERVAL) {
-                return;
+                return drop(std::mem::take(&mut *lock(&self.forwarder)));
             }
+        }
+    }
+
+    fn forward_to(&self, serving: usize, hosts: &[String]) {
+        // On a shared host, the port belongs to the worker that serves.
+        let has_own_port =
+            self.flags.serving.https_port != 0 && hosts.iter().filter(|host| Some(*host) == hosts.get(self.ordinal)).count() == 1;
+        let mut forwarder = lock(&self.forwarder);
+        if let Some(host) = hosts.get(serving).filter(|_| has_own_port && serving != self.ordinal && self.server().is_none()) {
+            forwarder.direct_to(host, &self.flags, &self.runtime);
         }
     }
 
@@ -164,7 +181,7 @@ async fn open(host: &Host, flags: &ServeArgs) -> Result<(Server, Credentials)> {
     let http = listener::bind_std(flags.listen_address, flags.serving.https_port, "--https-port").await?;
     let address = |listener: &std::net::TcpListener| listener.local_addr().ok().map(|address| address.to_string());
     tracing::info!(sql = address(&sql), https = address(&http), roles = credentials.roles.len(), "listening for clients");
-    let listeners = Listeners { sql, http, tls: Some(credentials.tls.clone()) };
+    let listeners = Listeners { sql: Some(sql), http, tls: Some(credentials.tls.clone()) };
     Ok((Server::open(host.job(), flags.workers.into(), listeners, credentials.access.clone())?, credentials))
 }
 

@@ -39,6 +39,11 @@ impl Credentials {
         self.errors.is_empty()
     }
 
+    /// All servers of a job have the same, and know each other by it.
+    pub fn certificate(&self) -> Option<tiderace_tls::Certificate> {
+        tiderace_tls::certificates("tls.crt", &self.pair[0]).ok()?.into_iter().next()
+    }
+
     fn reload_roles(&mut self) -> Result<()> {
         let roles = read_roles(&self.folder)?;
         if roles != self.roles {

@@ -10,7 +10,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use super::secrets::Hidden;
-use crate::cli::args::ServeArgs;
+use crate::cli::args::{LogFormat, ServeArgs};
 
 /// Starts logging to stderr, and sends spans to the collector of `arguments` through the returned exporter. `Err` explains an
 /// invalid filter. Has no effect if logging is already set up.
@@ -36,6 +36,17 @@ pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Expo
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter)).with(spans);
     let _already_logging = tracing::subscriber::set_global_default(subscriber);
     Ok(exporter)
+}
+
+/// A reader has none of the job's secrets.
+pub(super) fn start_for_reader(format: LogFormat) {
+    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_ansi(false);
+    let lines = match format {
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        LogFormat::Text => lines.with_target(false).boxed(),
+    };
+    let _already_logging =
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(lines.with_filter(EnvFilter::new("info"))));
 }
 
 /// Extends a filter's directives for `tiderace_engine` to the engine's subcrates, which log under their own names.

@@ -55,7 +55,7 @@ pub(crate) fn run_job(
     let events_of = &|ordinal| {
         let ingest_folder =
             group.copies().zip(setup.serving.ingest_folder.as_ref()).map(|(copies, own)| copies.path_of(ordinal, own));
-        Box::new(TakenOver::new(host.clone(), ordinal, Resources { ingest_folder, ..setup.serving })) as Box<dyn Events>
+        Box::new(TakenOver::new(host.clone(), ordinal, Resources { ingest_folder, ..setup.serving.clone() })) as Box<dyn Events>
     };
     let mirror = setup.mirror.as_ref();
     let member = Member {

@@ -252,7 +252,7 @@ impl<'a> Setup<'a> {
             keeps_slots: directory.map(may_outlive_job),
             expects_checkpoint,
             mirror,
-            serving: Resources { memory_bytes: serving_bytes, ingest_folder },
+            serving: Resources { memory_bytes: serving_bytes, ingest_folder, directory: Some(arguments.work_directory.clone()) },
         };
         Ok((setup, plan))
     }

@@ -16,11 +16,11 @@ use crate::cli::args::LogFormat;
 use crate::cli::serving::ListenArgs;
 use crate::job::machine;
 
-const ROLE: &str = "tiderace";
+pub(crate) const ROLE: &str = "tiderace";
 /// Not a flag, because other users can read a command line.
-const PASSWORD_VARIABLE: &str = "TIDERACE_PASSWORD";
+pub(crate) const PASSWORD_VARIABLE: &str = "TIDERACE_PASSWORD";
 /// If the machine's memory is unknown.
-const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
+pub(crate) const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
 const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// The addresses are printed once they work; or after this time, since the console shows what a start is waiting for.
@@ -51,14 +51,15 @@ impl Listen {
         let password = std::env::var(PASSWORD_VARIABLE).ok().filter(|text| !text.is_empty()).unwrap_or_else(random_password);
         let by_default = || machine::memory_available_bytes().map_or(MEMORY_BYTES_DEFAULT, |bytes| bytes / 4);
         let memory_bytes = arguments.serving_memory.as_ref().map_or_else(by_default, tiderace_crds::MemorySize::bytes);
-        let resources = Resources { memory_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX), ingest_folder };
+        let directory = ingest_folder.as_deref().and_then(Path::parent).map(Path::to_owned);
+        let resources = Resources { memory_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX), ingest_folder, directory };
         Ok(Some(Self { ports: [arguments.sql_port, arguments.http_port].map(Option::unwrap_or_default), password, resources }))
     }
 
     /// Opens the ports, and records their numbers.
     pub fn open(&mut self, job: &str, workers: usize) -> Result<Server> {
         let [sql, http] = &mut self.ports;
-        let listeners = Listeners { sql: bind(sql, "--sql-port")?, http: bind(http, "--http-port")?, tls: None };
+        let listeners = Listeners { sql: Some(bind(sql, "--sql-port")?), http: bind(http, "--http-port")?, tls: None };
         Server::open(job, workers, listeners, Access::new([Role::new(ROLE, &self.password).everything()]))
     }
 

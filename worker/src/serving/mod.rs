@@ -7,6 +7,7 @@
 //! ```
 //! The ports, the roles and the console last as long as the process; views and SQL connections as long as a run.
 
+mod forward;
 pub(crate) mod ingest;
 pub(crate) mod local;
 mod ports;
@@ -14,7 +15,8 @@ mod sampler;
 mod samples;
 mod server;
 
-pub(crate) use self::ports::Listeners;
+pub(crate) use self::forward::Upstream;
+pub(crate) use self::ports::{Listeners, Ports, sql_server};
 pub(crate) use self::sampler::{Sampler, redacted};
 pub(crate) use self::samples::sample;
 pub(crate) use self::server::{Resources, Server};

@@ -9,6 +9,9 @@ use std::time::Duration;
 use axum::Router;
 use axum_server::Handle;
 use axum_server::tls_rustls::RustlsConfig;
+use tiderace_access::Access;
+use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_pgwire::{OtherProtocol, Server};
 use tiderace_telemetry::listener::{self, Limits};
 
 use crate::job::machine;
@@ -23,20 +26,35 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// Bound ports.
 pub(crate) struct Listeners {
-    pub sql: TcpListener,
+    /// `None` on a worker that only forwards webhooks.
+    pub sql: Option<TcpListener>,
     pub http: TcpListener,
     /// If set, both ports require TLS. New connections follow its reloads.
     pub tls: Option<RustlsConfig>,
 }
 
+/// With the protocols of this build.
+pub(crate) fn sql_server(job: &str, access: Access) -> Server {
+    const OTHERS: &[OtherProtocol] = &[
+        #[cfg(feature = "flight")]
+        tiderace_flight::accept,
+    ];
+    OTHERS.iter().copied().fold(Server::new(job, access), Server::with_other_protocol)
+}
+
 /// Serves until it is closed or dropped.
-pub(super) struct Ports {
+pub(crate) struct Ports {
     handle: Handle<SocketAddr>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Ports {
-    pub fn open(Listeners { sql, http, tls }: Listeners, server: tiderace_pgwire::Server, router: Router) -> io::Result<Self> {
+    pub fn open(listeners: Listeners, server: Option<Server>, router: Router) -> Result<Self> {
+        Self::start(listeners, server, router)
+            .map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start the threads for clients: {error}")))
+    }
+
+    fn start(Listeners { sql, http, tls }: Listeners, server: Option<Server>, router: Router) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(machine::cores_available().clamp(THREADS_MIN, THREADS_MAX))
             .max_blocking_threads(HTTP_CONNECTIONS_MAX)
@@ -48,11 +66,13 @@ impl Ports {
             let _inside = runtime.enter();
             listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener))
         };
-        let (sql, http) = (register(sql)?, register(http)?);
+        let (sql, http) = (sql.map(register).transpose()?, register(http)?);
         let sql_tls = tls.clone().map(|config| Arc::new(move || config.get_inner()) as tiderace_pgwire::Tls);
-        runtime.spawn(async move { server.serve(sql, sql_tls).await });
         let (handle, mut limits) = (Handle::new(), Limits::default());
-        limits.connections_max = HTTP_CONNECTIONS_MAX;
+        limits.connections_max = HTTP_CONNECTIONS_MAX.max(server.as_ref().map_or(0, |server| 2 * server.connections_max()));
+        if let Some((server, sql)) = server.zip(sql) {
+            runtime.spawn(async move { server.serve(sql, sql_tls).await });
+        }
         let serving = listener::serve(http, tls, router, limits, Arc::new(()), handle.clone());
         let thread = std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
             if let Err(error) = runtime.block_on(serving) {

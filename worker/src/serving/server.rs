@@ -15,11 +15,12 @@ use tiderace_pgwire::JobInfo;
 use tiderace_views::{Options, ViewStatus, Views};
 use tiderace_webhook::Webhooks;
 
-use super::ports::{Listeners, Ports};
+use super::ports::{Listeners, Ports, sql_server};
 use super::{ingest, samples};
 
 /// How long SQL clients may take at the end to get their last changes, and the reason why they are disconnected.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+const HISTORY_FOLDER: &str = ".views";
 
 /// What serving a run may use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,6 +29,8 @@ pub(crate) struct Resources {
     pub memory_bytes: usize,
     /// See [`ingest::folder`].
     pub ingest_folder: Option<PathBuf>,
+    /// For the rows that exceed the memory, and the history of views. Without it, rows go to `$TMPDIR`.
+    pub directory: Option<PathBuf>,
 }
 
 /// The ports of worker 0.
@@ -46,11 +49,9 @@ pub(crate) struct Server {
 impl Server {
     /// Until the first run, only the console answers.
     pub fn open(job: &str, workers: usize, listeners: Listeners, access: Access) -> Result<Self> {
-        let (sql, webhooks, console) =
-            (tiderace_pgwire::Server::new(job, access.clone()), Webhooks::new(), Console::new(job, workers));
+        let (sql, webhooks, console) = (sql_server(job, access.clone()), Webhooks::new(), Console::new(job, workers));
         let router = sql.router().merge(webhooks.router(access.clone())).merge(console.router(access, query_box(sql.clone())));
-        let ports = Ports::open(listeners, sql.clone(), router)
-            .map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start the threads for clients: {error}")))?;
+        let ports = Ports::open(listeners, Some(sql.clone()), router)?;
         let status = Arc::new(Mutex::new(status_rows(workers, &samples::sample(0, None, None))));
         Ok(Self { sql, webhooks, console, workers, views: Mutex::default(), status, ports })
     }
@@ -58,7 +59,13 @@ impl Server {
     /// The run of `plan` must be started with the returned feed. All views are copied, so that a new grant needs no new run.
     pub fn start_run(&self, plan: &JobPlan, resources: &Resources) -> Result<ViewFeed> {
         self.webhooks.attach(ingest::sources(plan), resources.ingest_folder.as_deref())?;
-        let (views, feed) = Views::start(plan, Options::new(resources.memory_bytes))?;
+        let options =
+            Options::new(resources.memory_bytes).spill_to(resources.directory.clone().unwrap_or_else(std::env::temp_dir));
+        let (views, feed) = Views::start(
+            plan,
+            options.keep_history_in(resources.directory.as_ref().map(|directory| directory.join(HISTORY_FOLDER))),
+        )?;
+        self.webhooks.report_epochs(views.write_listener());
         let status = self.status.clone();
         self.console.set_plan(samples::plan(plan));
         self.sql.start_run(views.clone(), JobInfo::new(plan).with_status(move || lock(&status).clone()));

@@ -54,6 +54,10 @@ impl Peers {
         self.0.len()
     }
 
+    pub fn hosts(&self) -> Vec<String> {
+        self.0.iter().flatten().map(|server| lock(&server.host).clone()).collect()
+    }
+
     pub fn set_hosts(&self, hosts: &[String]) {
         self.0.iter().flatten().zip(hosts).for_each(|(server, host)| lock(&server.host).clone_from(host));
     }

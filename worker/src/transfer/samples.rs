@@ -14,6 +14,11 @@ impl Transfer {
         let _lost = connection.as_mut().map(|(_, client)| client.post::<()>(routes::SAMPLES, &samples));
     }
 
+    /// The host of each worker.
+    pub fn hosts(&self) -> Vec<String> {
+        self.peers.hosts()
+    }
+
     pub(super) fn record_samples(&self, samples: Vec<Sample>) {
         if let Some(server) = self.host.server() {
             samples.into_iter().for_each(|sample| server.record(sample));

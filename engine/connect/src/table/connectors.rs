@@ -21,11 +21,12 @@ pub const UNCHANGED: &str = "tiderace.unchanged";
 /// Field metadata on the declared key columns of a changelog that is read as upserts, so that old rows need only their key.
 pub const UPSERT_KEY: &str = "tiderace.upsert_key";
 /// The connectors of the cargo feature `full`, and their crates.
-const OF_FULL_BUILD: [(&str, &str); 4] = [
+const OF_FULL_BUILD: [(&str, &str); 5] = [
     ("delta", "tiderace-delta"),
     ("iceberg", "tiderace-iceberg"),
     ("mongodb-cdc", "tiderace-mongodb"),
     ("mysql-cdc", "tiderace-mysql"),
+    ("tiderace", "tiderace-flight"),
 ];
 
 /// A connector, with what the planner must know of it beyond its [`ConnectorSpec`].

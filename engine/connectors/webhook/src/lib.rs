@@ -18,6 +18,7 @@ mod record;
 mod signature;
 mod source;
 mod store;
+mod tokens;
 mod webhooks;
 
 use tiderace_base::sync::lock;

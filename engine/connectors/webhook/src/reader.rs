@@ -12,6 +12,7 @@ use tiderace_connect::format::Decoded;
 use crate::decode::BodyFormat;
 use crate::queue::{Queue, Request};
 use crate::store::{Cursor, Store};
+use crate::tokens::Deliveries;
 
 /// All logs are one split, so a log without requests cannot hold the watermark.
 const REQUESTS: SplitId = SplitId(0);
@@ -20,6 +21,8 @@ const REQUESTS: SplitId = SplitId(0);
 const REPLAY: SplitId = SplitId(1);
 
 const POLL_WAIT: Duration = Duration::from_millis(50);
+/// While the epoch of a request is not known yet.
+const BUSY_POLL_WAIT: Duration = Duration::from_millis(1);
 /// A poll ends once its requests have this size.
 const POLL_BYTES: usize = 1 << 20;
 
@@ -34,12 +37,13 @@ pub(crate) struct Reader {
     reported: Option<Option<Cursor>>,
     has_opened: bool,
     is_drained: bool,
+    deliveries: Deliveries,
 }
 
 impl Reader {
-    pub fn new(format: BodyFormat, queue: Arc<Queue>, store: Option<Arc<Store>>) -> Self {
+    pub fn new(format: BodyFormat, queue: Arc<Queue>, store: Option<Arc<Store>>, deliveries: Deliveries) -> Self {
         let cursor = store.as_ref().map(|store| store.start.clone());
-        Self { format, queue, replaying: store, cursor, reported: None, has_opened: false, is_drained: false }
+        Self { format, queue, replaying: store, cursor, reported: None, has_opened: false, is_drained: false, deliveries }
     }
 
     fn next_request(&mut self, out: &mut Vec<SourceEvent>) -> Result<Option<Request>> {
@@ -51,7 +55,8 @@ impl Reader {
             out.push(SourceEvent::SplitFinished(REPLAY));
         }
         self.is_drained = self.queue.is_drained();
-        self.queue.read(if out.is_empty() && !self.is_drained { POLL_WAIT } else { Duration::ZERO })
+        let wait = if self.deliveries.are_pending() { BUSY_POLL_WAIT } else { POLL_WAIT };
+        self.queue.read(if out.is_empty() && !self.is_drained { wait } else { Duration::ZERO })
     }
 }
 
@@ -61,7 +66,7 @@ impl SourceReader for Reader {
             out.push(SourceEvent::SplitOpened(REQUESTS));
             out.extend(self.replaying.is_some().then_some(SourceEvent::SplitOpened(REPLAY)));
         }
-        let (mut count, mut bytes) = (0, 0);
+        let (mut count, mut bytes, mut next) = (0, 0, None);
         while count < rows_max && bytes < POLL_BYTES {
             let Some(Request { record, decoded }) = self.next_request(out)? else { break };
             let Decoded { rows, weights, rejected, .. } = decoded;
@@ -69,11 +74,17 @@ impl SourceReader for Reader {
             count += rows.num_rows() + rejected.len();
             bytes += record.charged_bytes();
             out.push(SourceEvent::Rows(SourceBatch { split: REQUESTS, rows, weights, rejected }));
-            if let Some(cursor) = &mut self.cursor {
-                cursor.next = record.receipt.sequence + 1;
-            }
+            next = Some(record.receipt.sequence + 1);
         }
+        if let (Some(cursor), Some(next)) = (&mut self.cursor, next) {
+            cursor.next = next;
+        }
+        self.deliveries.polled(next);
         Ok(if bytes > 0 { SourcePoll::More } else { SourcePoll::Idle })
+    }
+
+    fn acknowledge(&mut self, polls: u64, epoch: u64) {
+        self.deliveries.acknowledge(polls, epoch);
     }
 
     fn drain(&mut self) -> bool {
@@ -176,7 +187,7 @@ mod tests {
             }
         }
         let store = Arc::new(open(2));
-        let (mut reader, mut events) = (Reader::new(format, store.queue.clone(), Some(store)), Vec::new());
+        let (mut reader, mut events) = (Reader::new(format, store.queue.clone(), Some(store), Deliveries::default()), Vec::new());
         while reader.drain() {
             reader.poll(1, &mut events).unwrap();
         }

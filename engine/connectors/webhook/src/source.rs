@@ -15,12 +15,13 @@ use tokio::sync::{Semaphore, watch};
 use crate::decode::BodyFormat;
 use crate::http::BodyBudget;
 use crate::keys::Keys;
-use crate::lock;
 use crate::options::{LOG_ENABLED, LogSettings, SECRET, Settings};
 use crate::queue::{Limits, Queue, Recovered};
 use crate::reader::{IdleReader, Reader};
 use crate::record::BODY_BYTES_MAX;
 use crate::store::{Cursor, Store, StoreOptions};
+use crate::tokens::{Deliveries, Listener};
+use crate::{lock, now_us};
 
 /// The most memory for bodies that are being received, and again for requests that the job has not read.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
@@ -32,11 +33,14 @@ pub(crate) struct Table {
     pub format: BodyFormat,
     /// The latest run.
     pub run: watch::Sender<Option<Arc<Run>>>,
+    pub listener: Mutex<Option<Listener>>,
 }
 
 /// What the requests of one run share.
 pub(crate) struct Run {
     pub queue: Arc<Queue>,
+    /// See [`crate::tokens::token`].
+    pub origin: u64,
     pub skips_bad_records: bool,
     /// A permit for each byte of the bodies that are being received.
     pub body_bytes: BodyBudget,
@@ -63,7 +67,7 @@ pub(crate) fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
 
 impl WebhookSource {
     fn new(name: &str, settings: Settings, format: BodyFormat) -> Self {
-        let table = Table { name: name.to_owned(), settings, format, run: watch::Sender::new(None) };
+        let table = Table { name: name.to_owned(), settings, format, run: watch::Sender::new(None), listener: Mutex::default() };
         Self { table: Arc::new(table), host: Mutex::default(), store: Mutex::default() }
     }
 
@@ -158,8 +162,11 @@ impl PlannedSource for WebhookSource {
             );
         }
         let memory_bytes = (run.buffer_bytes / 2).clamp(2 * BODY_BYTES_MAX, BUFFER_BYTES_MAX);
+        let queue = self.open_queue(run, memory_bytes)?;
+        let log = self.store().map_or_else(|| now_us().to_string(), |store| store.start.log.clone());
         self.table.run.send_replace(Some(Arc::new(Run {
-            queue: self.open_queue(run, memory_bytes)?,
+            queue,
+            origin: twox_hash::XxHash3_64::oneshot(format!("{log} {}", self.table.name).as_bytes()),
             skips_bad_records: run.skips_bad_records(),
             body_bytes: BodyBudget::new(memory_bytes),
             decoders: Arc::new(Semaphore::new(run.local_cores().len() + 1)),
@@ -180,10 +187,12 @@ impl PlannedSource for WebhookSource {
         if init.core.0 > 0 {
             return Ok(Box::new(IdleReader::default()));
         }
-        let queue = self.queue().ok_or_else(|| {
+        let run = self.table.run.borrow().clone().ok_or_else(|| {
             Diagnostic::new(Code::Unsupported, format!("webhook table `{}` can only be read by a running job", self.table.name))
         })?;
-        Ok(Box::new(Reader::new(self.table.format.clone(), queue, self.store())))
+        let first = self.store().map_or(0, |store| store.start.next);
+        let deliveries = lock(&self.table.listener).clone().map(|listener| Deliveries::new(listener, run.origin, first));
+        Ok(Box::new(Reader::new(self.table.format.clone(), run.queue.clone(), self.store(), deliveries.unwrap_or_default())))
     }
 
     /// [`Self::begin`] has already applied the position.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
 use axum::Router;
 use tiderace_access::Access;
@@ -47,6 +48,13 @@ impl Webhooks {
         }
         *lock(&self.tables) = Some(sources.iter().map(|source| source.table.clone()).collect());
         Ok(())
+    }
+
+    /// Tells `listener` an origin, a number and an epoch, once the origin's requests before that number are in that epoch or an
+    /// earlier one. A response's token is `ORIGIN.NUMBER`. Call it between [`Self::attach`] and the run.
+    pub fn report_epochs(&self, listener: impl Fn(u64, u64, u64) + Send + Sync + 'static) {
+        let listener = Arc::new(listener);
+        lock(&self.tables).iter().flatten().for_each(|table| *lock(&table.listener) = Some(listener.clone()));
     }
 }
 

@@ -19,8 +19,9 @@ impl Pass<'_> {
         };
         let Some(serving) = &mut self.status.serving else { return };
         serving.standby_pod.clone_from(&standby);
-        if standby != before {
-            // The next pass finds the Service outdated.
+        let had_readers = self.before.serving.as_ref().is_some_and(|before| before.reader_host.is_some());
+        if standby != before || serving.reader_host.is_some() && !had_readers {
+            // The next pass writes the objects.
             self.requeue(0);
         } else if standby.is_some() && first == Some(WorkerState::Starting) {
             self.requeue(MOVING_MS);

@@ -210,12 +210,8 @@ impl Context {
         let has_orphans = has_orphans || is_orphaned;
         let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
         warnings.append(&mut serving.warnings);
-        relabels.extend(
-            serving
-                .digest
-                .as_ref()
-                .and_then(|digest| references::refresh_roles(&names::serving_pod(&job.name, status), &own, digest)),
-        );
+        let servers = own.iter().copied().chain(&serving.readers);
+        relabels.extend(servers.filter_map(|pod| references::refresh_roles(pod, serving.digest.as_ref()?)));
         foreign = both(both(foreign, foreign_secret), serving.foreign.take());
         let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
         // Spare pods tell how far they are with their vnodes.

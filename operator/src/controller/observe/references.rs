@@ -16,7 +16,7 @@ use crate::controller::render::names;
 
 /// Annotation on a worker's pod with a digest of the Secrets that it started with.
 const SECRETS_ANNOTATION: &str = "tiderace.dev/secrets";
-/// Annotation on the pod of worker 0 with a digest of its roles and its certificate for clients.
+/// Annotation on a pod with a digest of its roles and its certificate for clients.
 const SERVING_ANNOTATION: &str = "tiderace.dev/serving";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,9 +96,9 @@ pub(super) fn has_stale_secrets(pod: &Pod, digest: &str, relabels: &mut Vec<Rela
 }
 
 /// The kubelet updates a mounted Secret about once a minute, but at once when the pod changes.
-pub(super) fn refresh_roles(name: &str, pods: &[&Pod], digest: &str) -> Option<Relabel> {
-    let pod = pods.iter().find(|pod| pod.name_any() == name && pod.metadata.deletion_timestamp.is_none())?;
-    let is_outdated = pod.annotations().get(SERVING_ANNOTATION).is_none_or(|known| known != digest);
+pub(super) fn refresh_roles(pod: &Pod, digest: &str) -> Option<Relabel> {
+    let is_outdated = pod.metadata.deletion_timestamp.is_none()
+        && pod.annotations().get(SERVING_ANNOTATION).is_none_or(|known| known != digest);
     is_outdated.then(|| Relabel::new("v1", "Pod", &pod.metadata, json!({"annotations": {SERVING_ANNOTATION: digest}})))
 }
 

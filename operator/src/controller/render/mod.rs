@@ -13,6 +13,7 @@ pub mod job_labels;
 mod merge;
 pub mod names;
 mod pod;
+mod readers;
 mod restricted;
 mod serving;
 
@@ -138,6 +139,7 @@ impl TemplateInput<'_> {
             let mut policy = self.network_policy();
             if let Some(serving) = &wanted.serving {
                 pod::push(&mut policy["spec"]["ingress"], serving::ingress(serving));
+                pod::push(&mut policy["spec"]["ingress"], serving::own_ingress(self.job));
             }
             objects.push(self.object("networking.k8s.io/v1", "NetworkPolicy", self.job, policy));
         }

@@ -163,6 +163,21 @@ pub(crate) fn sql_service(job: &str) -> String {
     format!("{job}-sql")
 }
 
+/// The Service by which all workers take webhooks.
+pub(crate) fn ingest_service(job: &str) -> String {
+    format!("{job}-ingest")
+}
+
+/// The StatefulSet of the readers, and their other objects.
+pub(crate) fn readers(job: &str) -> String {
+    format!("{job}-read")
+}
+
+/// Selects the readers' pods, and no worker.
+pub(crate) fn reader_selector(job: &str) -> BTreeMap<String, String> {
+    BTreeMap::from([("app.kubernetes.io/name".into(), "tiderace-reader".into()), (JOB_LABEL.into(), job.into())])
+}
+
 /// The DNS name of [`sql_service`].
 pub(crate) fn sql_host(job: &str, namespace: &str) -> String {
     format!("{}.{namespace}.svc", sql_service(job))

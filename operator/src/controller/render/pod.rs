@@ -26,7 +26,7 @@ const START_SECONDS: [u32; 2] = [300, 1800];
 /// The user that the image runs as.
 const USER: u32 = 65532;
 
-const SAFE_TO_EVICT_ANNOTATION: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+pub(super) const SAFE_TO_EVICT_ANNOTATION: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 const LOST_NODE_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
 /// The argument of `tiderace serve` with the number of workers.
@@ -326,7 +326,7 @@ pub(crate) fn order_of(template: &Value) -> Option<StartOrder> {
     serde_json::from_str(variable["value"].as_str()?).ok()
 }
 
-fn worker_of(template: &Value) -> Option<&Value> {
+pub(super) fn worker_of(template: &Value) -> Option<&Value> {
     template.pointer("/spec/containers")?.as_array()?.iter().find(|container| container["name"] == WORKER_CONTAINER)
 }
 

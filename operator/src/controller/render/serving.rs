@@ -14,15 +14,30 @@ impl TemplateInput<'_> {
     pub(super) fn sql_service(&self, pod: String) -> Value {
         let mut selector = names::selector(self.job);
         selector.insert("statefulset.kubernetes.io/pod-name".to_owned(), pod);
-        let ports = PORTS.map(|(name, port)| json!({"name": name, "port": port, "targetPort": port, "protocol": "TCP"}));
-        let body = json!({"spec": {"publishNotReadyAddresses": true, "selector": selector, "ports": ports}});
+        let body = json!({"spec": {"publishNotReadyAddresses": true, "selector": selector, "ports": service_ports()}});
         self.object("v1", "Service", &names::sql_service(self.job), body)
+    }
+
+    /// Any worker that is ready takes webhooks, and knows of a failover before the operator does.
+    pub(crate) fn ingest_service(&self) -> Value {
+        let body = json!({"spec": {"selector": names::selector(self.job), "ports": service_ports()[1..]}});
+        self.finish(self.object("v1", "Service", &names::ingest_service(self.job), body))
     }
 
     /// The ConfigMap with which clients verify the issued certificate.
     pub(crate) fn ca_config_map(&self, authorities: &str) -> Value {
         self.finish(self.object("v1", "ConfigMap", &names::ca_config_map(self.job), json!({"data": {"ca.crt": authorities}})))
     }
+}
+
+pub(super) fn service_ports() -> [Value; 2] {
+    PORTS.map(|(name, port)| json!({"name": name, "port": port, "targetPort": port, "protocol": "TCP"}))
+}
+
+/// The NetworkPolicy's rule for readers, and for workers that forward webhooks.
+pub(super) fn own_ingress(job: &str) -> Value {
+    let from = [names::selector(job), names::reader_selector(job)].map(|labels| json!({"podSelector": {"matchLabels": labels}}));
+    json!({"from": from, "ports": [{"port": HTTPS_PORT, "protocol": "TCP"}]})
 }
 
 /// The NetworkPolicy's rule for clients.

@@ -74,6 +74,7 @@ fn views(Catalog { run, login, .. }: &Catalog) -> Result<RecordBatch> {
         .number("rows_read", |view| view.rows_read as i64)
         .number("lookups", |view| view.lookups as i64)
         .string("error", |view| if let ViewState::Stopped(reason) = &view.state { Some(reason.to_string()) } else { None })
+        .number("disk_bytes", |view| view.disk_bytes as i64)
         .finish()
 }
 

@@ -38,8 +38,10 @@ impl Session<'_> {
         if !name.is_empty() && self.prepared.contains_key(&name) {
             return Err(Error::request("42P05", format!("prepared statement '{name}' already exists")));
         }
+        self.reader.follow_replacement();
         // Some drivers parse the unnamed statement for each execution.
-        let prepared = match self.prepared.remove(&name).filter(|previous| previous.request == request) {
+        let is_same = |previous: &Prepared| previous.request == request && self.reader.is_current(&previous.description);
+        let prepared = match self.prepared.remove(&name).filter(is_same) {
             Some(previous) => previous,
             None => self.prepare(request).await?,
         };
@@ -76,6 +78,11 @@ impl Session<'_> {
 
     pub(super) async fn bind(&mut self, bind: Bind) -> Result<()> {
         let (name, statement) = (check_name(bind.portal_name.unwrap_or_default())?, bind.statement_name.unwrap_or_default());
+        if let Some(prepared) = self.prepared.get_mut(&statement)
+            && let Command::Read(source, _) = &*prepared.command
+        {
+            self.reader.renew(source, &mut prepared.description).await?;
+        }
         let prepared = self.prepared.get(&statement).ok_or_else(|| unknown_statement(&statement))?;
         self.check_not_failed(&prepared.command)?;
         let formats = match self.result_columns(&prepared.command, Some(&prepared.description.columns)) {

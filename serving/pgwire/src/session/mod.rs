@@ -121,7 +121,12 @@ impl<'a> Session<'a> {
 
     async fn simple_command(&mut self, command: Command) -> Result<()> {
         self.check_not_failed(&command)?;
-        let cursor = if let Command::Read(source, _) = &command { Some(self.reader.open(source, None).await?) } else { None };
+        let cursor = if let Command::Read(source, _) = &command {
+            self.reader.settle(source).await?;
+            Some(self.reader.open(source, None).await?)
+        } else {
+            None
+        };
         let mut portal = Portal::new(Arc::new(command), cursor, Formats::default());
         if let Some(columns) = self.portal_columns(&portal) {
             self.wire.send(describe(&columns, &portal.formats))?;

@@ -34,6 +34,7 @@ pub(crate) enum Target {
 pub(crate) struct Query {
     /// In the planner's dialect.
     pub sql: String,
+    pub has_from: bool,
     /// The number of characters before it in the client's text; `None` if it was rewritten.
     pub position: Option<usize>,
     /// The words that are followed by a parenthesis, in lower case.

@@ -386,6 +386,7 @@ fn query(written: &[Token<'_>]) -> Result<Query> {
     let calls: BTreeSet<_> = rewritten.windows(2).filter(|pair| pair[1].is("(")).map(|pair| pair[0].value()).collect();
     Ok(Query {
         sql,
+        has_from: written.iter().any(|token| token.is("from")),
         position,
         calls: calls.into_iter().collect(),
         scalar_variant: with_scalar_parameters(&rewritten),
@@ -395,5 +396,5 @@ fn query(written: &[Token<'_>]) -> Result<Query> {
 
 fn select_all(from: &[Token<'_>]) -> Result<Source> {
     tokens::check_depth(from)?;
-    Ok(Source::Query(Query { sql: format!("SELECT * FROM {}", tokens::text(from)), ..Query::default() }))
+    Ok(Source::Query(Query { sql: format!("SELECT * FROM {}", tokens::text(from)), has_from: true, ..Query::default() }))
 }

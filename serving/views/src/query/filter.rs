@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::AsArray;
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::buffer::BooleanBuffer;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result as PlanResult, ScalarValue, internal_err};
 use datafusion::logical_expr::execution_props::ExecutionProps;
@@ -18,7 +19,7 @@ use super::conditions::Access;
 use super::lookup::whole_view;
 use super::table::ViewTable;
 use crate::store::Entry;
-use crate::store::order::{Decoder, Order};
+use crate::store::order::{Decoder, Order, conform};
 use crate::store::scan::KeyRange;
 
 /// Columns and operators of a condition.
@@ -37,7 +38,9 @@ pub(crate) struct Filter {
     pub rows: (usize, Vec<KeyRange>),
     /// Changes are kept only in the key's order.
     pub changes: Vec<KeyRange>,
-    /// For each order, of the columns that `condition` reads.
+    /// Those that `condition` reads.
+    columns: Vec<usize>,
+    /// Of these columns, for each order.
     decoders: Vec<Decoder>,
     condition: Arc<dyn PhysicalExpr>,
 }
@@ -86,6 +89,7 @@ impl Filter {
             digest: hash(condition.to_string().as_bytes()),
             rows: (order, best.ranges),
             changes,
+            columns,
             decoders,
             condition: create_physical_expr(&condition, &read, &ExecutionProps::new(), &PhysicalPlanningContext::default())
                 .map_err(|error| query_error(&error))?,
@@ -94,12 +98,23 @@ impl Filter {
 
     /// Removes the entries of this order that fail the condition.
     pub fn retain(&self, order: usize, entries: &mut Vec<Entry<'_>>) -> Result<()> {
-        let rows = self.decoders[order].decode(entries.iter().map(|(row, _)| *row))?;
-        let passed = self.condition.evaluate(&rows).and_then(|passed| passed.into_array(entries.len()));
-        let passed = passed.map_err(|error| query_error(&error))?;
-        let mut passed = passed.as_boolean_opt().into_iter().flatten();
-        entries.retain(|_| passed.next() == Some(Some(true)));
+        let passed = self.evaluate(&self.decoders[order].decode(entries.iter().map(|(row, _)| *row))?)?;
+        let mut passed = passed.iter();
+        entries.retain(|_| passed.next() == Some(true));
         Ok(())
+    }
+
+    /// Which of these whole rows pass.
+    pub fn passed(&self, rows: &RecordBatch) -> Result<BooleanBuffer> {
+        self.evaluate(&conform(&self.decoders[0].schema, self.columns.iter().map(|at| rows.column(*at)), rows.num_rows())?)
+    }
+
+    fn evaluate(&self, rows: &RecordBatch) -> Result<BooleanBuffer> {
+        let passed = self.condition.evaluate(rows).and_then(|passed| passed.into_array(rows.num_rows()));
+        Ok(match passed.map_err(|error| query_error(&error))?.as_boolean_opt() {
+            Some(passed) => passed.nulls().map_or_else(|| passed.values().clone(), |nulls| passed.values() & nulls.inner()),
+            None => BooleanBuffer::new_unset(rows.num_rows()),
+        })
     }
 }
 

@@ -63,13 +63,14 @@ impl Path {
         let content = self.store.content(&self.snapshot, self.view)?;
         let in_order = |(at, order): (usize, &Order)| {
             let (access, mut entries) = (Access::new(order, self.schema(), &self.filters), 0);
-            for run in content.orders[at].runs() {
-                entries +=
-                    access.ranges.iter().map(|range| run.rank(&range.end).saturating_sub(run.rank(&range.start))).sum::<usize>();
+            for run in &content.orders[at].runs {
+                for range in &access.ranges {
+                    entries += run.rank(&range.end)?.saturating_sub(run.rank(&range.start)?);
+                }
             }
-            Self { order: at, access, entries, ..self.clone() }
+            Ok(Self { order: at, access, entries, ..self.clone() })
         };
-        Ok(self.orders().iter().enumerate().map(in_order).collect())
+        self.orders().iter().enumerate().map(in_order).collect()
     }
 
     pub fn schema(&self) -> &Schema {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::logical_expr::ScalarUDF;
-use sqlparser::ast::Ident;
+use sqlparser::ast::{Ident, Query};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_planner::sql::{closest_name, names};
@@ -23,6 +23,11 @@ pub trait Scope: Send + Sync {
     /// A table that is no view. Unquoted names are in lower case.
     fn table(&self, _schema: Option<&str>, _name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         Ok(None)
+    }
+
+    /// Changes the query as it was written. Called before [`Self::functions`].
+    fn rewrite(&self, _query: &mut Query) -> Result<()> {
+        Ok(())
     }
 
     /// Further functions, which replace built-in ones of the same name.

@@ -1,12 +1,20 @@
 //! The copy of the views: what the writer publishes, and readers look at.
 
+pub(crate) mod block;
+pub(crate) mod decoded;
+pub(crate) mod frame;
 mod history;
-mod levels;
+pub(crate) mod levels;
+mod log;
+pub(crate) mod merge;
 pub(crate) mod order;
-mod run;
+pub(crate) mod publisher;
+pub(crate) mod run;
 pub(crate) mod scan;
-mod version;
+pub(crate) mod space;
+pub(crate) mod version;
 mod writer;
+mod writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,14 +23,19 @@ use std::time::Duration;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tokio::sync::watch;
 
-use self::history::History;
+pub(crate) use self::block::Entry;
+use self::decoded::DecodedSteps;
 pub(crate) use self::history::Step;
-use self::order::Order;
-pub(crate) use self::run::Entry;
+use self::history::{History, Past};
+use self::order::{Decoder, Order};
+use self::run::Run;
+use self::space::Space;
 use self::version::Content;
 pub use self::version::{Read, Snapshot};
 pub(crate) use self::writer::Writer;
-use crate::{Options, ViewInfo, ViewState, ViewStatus};
+pub use self::writes::WriteToken;
+use self::writes::Writes;
+use crate::{ViewInfo, ViewState, ViewStatus};
 
 /// How long a reader waits for the first version of a run.
 const LOAD_WAIT: Duration = Duration::from_secs(10);
@@ -32,9 +45,12 @@ pub(crate) struct Store {
     pub infos: Vec<ViewInfo>,
     /// For each view its key order, then those of its indexes.
     pub orders: Vec<Vec<Order>>,
+    /// Of whole rows, for each of `orders`.
+    pub decoders: Vec<Vec<Decoder>>,
     pub counters: Vec<Counters>,
     pub published: watch::Sender<Published>,
-    options: Options,
+    pub space: Arc<Space>,
+    pub decoded: DecodedSteps,
 }
 
 #[derive(Default)]
@@ -47,17 +63,17 @@ pub(crate) struct Published {
     /// Indexed by [`Read`].
     timelines: [Timeline; 2],
     /// Why each view is no longer served.
-    stopped: Vec<Option<Diagnostic>>,
-    lacks_checkpoints: bool,
+    pub stopped: Vec<Option<Diagnostic>>,
+    pub lacks_checkpoints: bool,
     pub has_ended: bool,
 }
 
 /// The sequence of epochs, or that of checkpoints.
-#[derive(Clone)]
 pub(crate) struct Timeline {
     pub head: Snapshot,
     /// By view.
     pub histories: Vec<History>,
+    pub writes: Writes,
 }
 
 impl Published {
@@ -65,40 +81,93 @@ impl Published {
         &self.timelines[read as usize]
     }
 
+    fn trim_histories(&mut self, space: &Space) {
+        self.trim(History::memory_bytes, space.options.history_bytes(), space.options.rows_bytes());
+        self.trim(History::disk_bytes, space.history_disk_bytes, space.history_disk_bytes);
+    }
+
     /// Shortens the longest histories, so that a busy view doesn't end subscriptions to a quiet one. Those that are being read
     /// may exceed their share for a while, as one epoch can be larger than it.
-    fn trim_histories(&mut self, options: &Options) {
-        let bytes = |all: &[&mut History]| all.iter().map(|history| history.bytes()).sum::<usize>();
-        let longest = |all: &[&mut History]| (0..all.len()).max_by_key(|at| all[*at].bytes()).unwrap_or(0);
-        let (mut all, mut spared) =
-            (Vec::from_iter(self.timelines.iter_mut().flat_map(|timeline| &mut timeline.histories)), Vec::new());
-        while bytes(&all) > options.history_bytes() {
-            match longest(&all) {
-                at if all[at].is_being_read() && bytes(&spared) + all[at].bytes() <= options.rows_bytes() => {
-                    spared.push(all.swap_remove(at))
-                }
-                at => all[at].drop_oldest(),
+    fn trim(&mut self, size: fn(&History) -> usize, bytes_max: usize, spared_bytes_max: usize) {
+        let mut all = Vec::from_iter(self.timelines.iter_mut().flat_map(|timeline| &mut timeline.histories));
+        let mut spared_bytes = 0;
+        while all.iter().map(|history| size(history)).sum::<usize>() > bytes_max {
+            let at = (0..all.len()).max_by_key(|at| size(all[*at])).unwrap_or(0);
+            if all[at].is_being_read() && spared_bytes + size(all[at]) <= spared_bytes_max {
+                spared_bytes += size(all.swap_remove(at));
+            } else {
+                all[at].drop_oldest();
             }
         }
     }
 }
 
+fn timelines(views: usize) -> [Timeline; 2] {
+    [(); 2].map(|()| Timeline {
+        head: Snapshot::default(),
+        histories: vec![History::default(); views],
+        writes: Writes::default(),
+    })
+}
+
 impl Store {
-    pub fn new(infos: Vec<ViewInfo>, options: Options) -> Result<Self> {
-        let timeline = Timeline { head: Snapshot::default(), histories: vec![History::default(); infos.len()] };
-        let (timelines, stopped) = ([timeline.clone(), timeline], vec![None; infos.len()]);
+    pub fn new(infos: Vec<ViewInfo>, space: Arc<Space>) -> Result<Self> {
+        let (timelines, stopped) = (timelines(infos.len()), vec![None; infos.len()]);
+        let orders: Vec<_> = infos.iter().map(orders).collect::<Result<_>>()?;
+        let decoder = |order: &Order| order.decoder(&Vec::from_iter(0..order.columns.len()));
         Ok(Self {
-            orders: infos.iter().map(orders).collect::<Result<_>>()?,
+            decoders: orders.iter().map(|orders| orders.iter().map(decoder).collect()).collect::<Result<_>>()?,
+            orders,
             counters: infos.iter().map(|_| Counters::default()).collect(),
             published: watch::Sender::new(Published { timelines, stopped, lacks_checkpoints: false, has_ended: false }),
+            decoded: DecodedSteps::default(),
             infos,
-            options,
+            space,
         })
+    }
+
+    /// Frees all rows.
+    pub fn clear(&self) {
+        self.published.send_modify(|published| published.timelines = timelines(self.infos.len()));
+    }
+
+    pub fn head(&self, read: Read) -> Snapshot {
+        self.published.borrow().timeline(read).head.clone()
+    }
+
+    /// Wakes nobody.
+    pub fn with_history<T>(&self, read: Read, view: usize, action: impl FnOnce(&mut History) -> T) -> T {
+        let mut result = None;
+        self.published.send_if_modified(|published| {
+            result = Some(action(&mut published.timelines[read as usize].histories[view]));
+            false
+        });
+        result.expect("the closure has run")
+    }
+
+    pub fn past(&self, view: usize) -> Option<Past> {
+        let published = self.published.borrow();
+        let Timeline { head, histories, .. } = published.timeline(Read::Committed);
+        Some(Past { rows: head.content(view)?.orders[0].clone(), history: histories[view].clone() })
+    }
+
+    pub fn expect_writes(&self, origin: u64, next: u64, epoch: u64) {
+        self.published.send_if_modified(|published| {
+            let grown = published.timelines.each_mut().map(|timeline| {
+                timeline.writes.expect(origin, next, epoch);
+                timeline.writes.reach(timeline.head.epoch())
+            });
+            grown.contains(&true)
+        });
+    }
+
+    pub fn serves_nothing(&self, published: &Published) -> bool {
+        self.copied().all(|view| published.stopped[view].is_some())
     }
 
     /// The views of the feed, in its order.
     pub fn copied(&self) -> impl Iterator<Item = usize> {
-        (0..self.infos.len()).filter(|view| self.options.copies(&self.infos[*view].name))
+        (0..self.infos.len()).filter(|view| self.space.options.copies(&self.infos[*view].name))
     }
 
     /// Records the end of the feed. After a failure the copy would go stale, so nothing is served.
@@ -114,7 +183,7 @@ impl Store {
         tracing::warn!(code = %error.code, "{}; {hint}", error.message);
         self.published.send_modify(|published| {
             published.stopped[view] = Some(error);
-            published.timelines.iter_mut().for_each(|timeline| timeline.histories[view] = History::starting_at(u64::MAX, 0));
+            published.timelines.iter_mut().for_each(|timeline| timeline.histories[view].restart(u64::MAX, 0));
         });
     }
 
@@ -122,20 +191,27 @@ impl Store {
         Diagnostic::new(Code::ViewNotServed, format!("materialized view `{}` is not served: {reason}", self.infos[view].name))
     }
 
-    pub async fn snapshot(&self, read: Read) -> Result<Snapshot> {
+    /// Waits for the first version for a while, and then for one with `writes` for as long as it takes.
+    pub async fn snapshot(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
         let mut updates = self.published.subscribe();
-        let mut outcome = None;
-        let wait = updates.wait_for(|published| {
-            outcome = self.try_snapshot(published, read);
-            outcome.is_some()
-        });
-        // Either way, `outcome` tells what happened.
-        drop(tokio::time::timeout(LOAD_WAIT, wait).await);
-        outcome.unwrap_or_else(|| {
+        let loading = |_| {
             let awaited = if read == Read::Latest { "finished its first epoch" } else { "completed a checkpoint" };
-            Err(Diagnostic::new(Code::ViewNotServed, format!("the views are loading: the job has not {awaited} yet"))
-                .hint("try again shortly"))
-        })
+            Diagnostic::new(Code::ViewNotServed, format!("the views are loading: the job has not {awaited} yet"))
+                .hint("try again shortly")
+        };
+        let loaded = updates.wait_for(|published| self.try_snapshot(published, read).is_some());
+        drop(tokio::time::timeout(LOAD_WAIT, loaded).await.map_err(loading)?);
+        loop {
+            {
+                let published = updates.borrow_and_update();
+                let snapshot = self.try_snapshot(&published, read).transpose()?;
+                let has_writes = writes.iter().all(|write| published.timeline(read).writes.includes(write));
+                if let Some(snapshot) = snapshot.filter(|_| has_writes) {
+                    return Ok(snapshot);
+                }
+            }
+            updates.changed().await.map_err(Diagnostic::internal)?;
+        }
     }
 
     fn try_snapshot(&self, published: &Published, read: Read) -> Option<Result<Snapshot>> {
@@ -143,7 +219,7 @@ impl Store {
         if read == Read::Committed && published.lacks_checkpoints {
             let error = Diagnostic::new(Code::Unsupported, "committed reads need checkpoints, and this job takes none");
             Some(Err(error.hint("read 'latest', or run the job with checkpoints")))
-        } else if head.version.is_some() || self.copied().all(|view| published.stopped[view].is_some()) {
+        } else if head.version.is_some() || self.serves_nothing(published) {
             Some(Ok(head.clone()))
         } else {
             let error = Diagnostic::new(Code::ViewNotServed, "the run ended before its views were loaded");
@@ -151,19 +227,9 @@ impl Store {
         }
     }
 
-    /// The subscriber keeps the returned time up to date.
-    pub fn add_subscriber(&self, view: usize, read: Read, time: u64) -> Arc<AtomicU64> {
-        let time = Arc::new(AtomicU64::new(time));
-        self.published.send_if_modified(|published| {
-            published.timelines[read as usize].histories[view].add_subscriber(&time);
-            false
-        });
-        time
-    }
-
     /// Fails if a view is not served in this run.
     pub fn check(&self, published: &Published, view: usize) -> Result<()> {
-        if !self.options.copies(&self.infos[view].name) {
+        if !self.space.options.copies(&self.infos[view].name) {
             return Err(self.not_served(view, "no role could select it when the job started").hint("restart the job"));
         }
         published.stopped[view].clone().map_or(Ok(()), Err)
@@ -188,11 +254,12 @@ impl Store {
                 state: match &published.stopped[view] {
                     Some(reason) => ViewState::Stopped(reason.clone()),
                     None if content.is_some() => ViewState::Served,
-                    None if self.options.copies(&info.name) => ViewState::Loading,
+                    None if self.space.options.copies(&info.name) => ViewState::Loading,
                     None => ViewState::NotCopied,
                 },
                 rows: content.as_ref().map_or(0, |content| content.rows.max(0) as u64),
-                bytes: content.map_or(0, |content| content.bytes() as u64),
+                bytes: content.as_ref().map_or(0, |content| content.size(Run::bytes) as u64),
+                disk_bytes: content.map_or(0, |content| content.size(Run::disk_bytes) as u64),
                 epoch: latest.time,
                 age: latest.version.as_ref().map(|version| version.created.elapsed()),
                 checkpoint: committed.version.is_some().then_some(committed.time),
@@ -207,7 +274,7 @@ impl Store {
 /// Leaves out the rows.
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("options", &self.options).finish_non_exhaustive()
+        f.debug_struct("Store").field("options", &self.space.options).finish_non_exhaustive()
     }
 }
 

@@ -1,169 +1,206 @@
 //! An immutable, sorted sequence of distinct encoded rows with weights.
 
+use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
-/// Runs are made of small blocks, so that building one never reallocates much.
-const BLOCK_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
+use tiderace_base::error::{Code, Diagnostic, Result};
 
-/// An encoded row and its weight.
-pub(crate) type Entry<'a> = (&'a [u8], i64);
-
-/// Counts the bytes of all runs that exist.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Meter(Arc<AtomicUsize>);
-
-impl Meter {
-    pub fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+use super::block::{Block, Entries, Entry};
+use super::space::{PAGE_BYTES, Space};
 
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// None is empty.
-    blocks: Vec<Block>,
-    bytes: usize,
-    meter: Meter,
+    slots: Vec<Slot>,
+    separators: Vec<u8>,
+    pages: Vec<u32>,
+    count: usize,
+    memory_bytes: usize,
+    space: Arc<Space>,
 }
 
-#[derive(Debug, Default)]
-struct Block {
-    bytes: Vec<u8>,
-    ends: Vec<u32>,
-    /// Empty if all are 1.
-    weights: Vec<i64>,
-    /// The number of entries in the blocks before it.
+/// What is known of a block without reading it.
+#[derive(Debug)]
+struct Slot {
+    /// In `separators`: a short key that is above all earlier rows, and not above its own.
+    separator: Range<usize>,
+    /// The number of rows in the blocks before it.
     start: usize,
+    place: Place,
 }
 
-impl Block {
-    fn entry(&self, at: usize) -> Entry<'_> {
-        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
-        (&self.bytes[start as usize..self.ends[at] as usize], self.weights.get(at).copied().unwrap_or(1))
-    }
-
-    /// The number of rows below `key`.
-    fn rank(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.ends.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            if self.entry(middle).0 < key {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
-    }
-
-    /// Moves the rows into a block without spare capacity.
-    fn seal(&mut self) -> Self {
-        let weights = if self.weights.iter().all(|weight| *weight == 1) { Vec::new() } else { self.weights.clone() };
-        let sealed = Self { bytes: self.bytes.clone(), ends: self.ends.clone(), weights, start: self.start };
-        self.start += self.ends.len();
-        self.bytes.clear();
-        self.ends.clear();
-        self.weights.clear();
-        sealed
-    }
-
-    fn size(&self) -> usize {
-        size_of::<Self>() + self.bytes.len() + size_of_val(&*self.ends) + size_of_val(&*self.weights)
-    }
+#[derive(Debug)]
+enum Place {
+    Memory(Block),
+    Disk { first_page: u32, length: u32, checksum: u32 },
 }
 
 impl Run {
-    /// `entries` must ascend strictly.
-    pub fn from_sorted<'a>(entries: impl Iterator<Item = Entry<'a>>, meter: &Meter) -> Self {
-        let (mut blocks, mut open) = (Vec::new(), Block::default());
-        for (row, weight) in entries {
-            open.bytes.extend_from_slice(row);
-            open.ends.push(open.bytes.len() as u32);
-            open.weights.push(weight);
-            if open.bytes.len() >= BLOCK_BYTES {
-                blocks.push(open.seal());
-            }
-        }
-        if !open.ends.is_empty() {
-            blocks.push(open.seal());
-        }
-        blocks.shrink_to_fit();
-        let bytes = blocks.iter().map(Block::size).sum();
-        meter.0.fetch_add(bytes, Ordering::Relaxed);
-        Self { blocks, bytes, meter: meter.clone() }
-    }
-
     /// Sorts `entries`, and adds up the weights of equal rows.
-    pub fn from_unsorted(mut entries: Vec<Entry<'_>>, meter: &Meter) -> Self {
+    pub fn from_unsorted(mut entries: Vec<Entry<'_>>, space: &Arc<Space>) -> Arc<Self> {
         entries.sort_unstable_by_key(|(row, _)| *row);
-        let groups = entries.chunk_by(|a, b| a.0 == b.0);
+        let (groups, mut run) = (entries.chunk_by(|a, b| a.0 == b.0), RunBuilder::new(space));
         let netted = groups.map(|equal| (equal[0].0, equal.iter().map(|entry| entry.1).fold(0, i64::wrapping_add)));
-        Self::from_sorted(netted.filter(|(_, weight)| *weight != 0), meter)
+        netted.filter(|(_, weight)| *weight != 0).for_each(|entry| run.push(entry));
+        run.finish()
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.memory_bytes + self.disk_bytes()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    pub fn disk_bytes(&self) -> usize {
+        self.pages.len() * PAGE_BYTES
     }
 
     pub fn is_empty(&self) -> bool {
-        self.blocks.is_empty()
+        self.slots.is_empty()
     }
 
-    /// The rows that are not below `key`.
-    pub fn seek(&self, key: &[u8]) -> Cursor<'_> {
-        let (block, at) = self.find(key);
-        Cursor { blocks: &self.blocks[block..], at, sign: 1 }
+    pub fn blocks(&self) -> impl Iterator<Item = Result<Cow<'_, Block>>> {
+        (0..self.slots.len()).map(|number| self.block(number))
     }
 
-    /// The rows that are below `key`, from the greatest down.
-    pub fn seek_back(&self, key: &[u8]) -> impl Iterator<Item = Entry<'_>> + use<'_> {
-        let (last, below) = self.find(key);
-        let blocks = self.blocks.get(..=last).unwrap_or_default().iter().enumerate().rev();
-        blocks.flat_map(move |(at, block)| (0..if at == last { below } else { block.ends.len() }).rev().map(|at| block.entry(at)))
+    fn block(&self, number: usize) -> Result<Cow<'_, Block>> {
+        let (first_page, length, checksum) = match &self.slots[number].place {
+            Place::Memory(block) => return Ok(Cow::Borrowed(block)),
+            Place::Disk { first_page, length, checksum } => (*first_page as usize, *length as usize, *checksum),
+        };
+        let failed = |reason: String| {
+            Diagnostic::new(Code::ViewNotServed, format!("cannot read served rows from disk: {reason}"))
+                .hint("check the disk, and restart the process that serves them")
+        };
+        let mut bytes = vec![0; length];
+        self.space.read(&self.pages[first_page..], &mut bytes).map_err(|error| failed(error.to_string()))?;
+        let block = (crc32c::crc32c(&bytes) == checksum).then(|| Block::parse(bytes.into())).flatten();
+        block.map(Cow::Owned).ok_or_else(|| failed("a block is damaged".to_owned()))
+    }
+
+    /// At the first row that is not below `key`, or backward at the last one below it. Weights are multiplied by `sign`.
+    pub fn seek(&self, key: &[u8], is_backward: bool, sign: i64) -> Result<Option<Cursor<'_>>> {
+        let Some(number) = self.find(key) else { return Ok(None) };
+        let block = self.block(number)?;
+        let mut cursor = Cursor { run: self, number, at: block.rank(key), block, sign };
+        let has_row = !is_backward && cursor.at < cursor.block.len() || cursor.advance(is_backward)?;
+        Ok(has_row.then_some(cursor))
     }
 
     /// The number of rows below `key`.
-    pub fn rank(&self, key: &[u8]) -> usize {
-        let (block, at) = self.find(key);
-        self.blocks.get(block).map_or(0, |block| block.start + at)
+    pub fn rank(&self, key: &[u8]) -> Result<usize> {
+        self.find(key).map_or(Ok(0), |number| Ok(self.slots[number].start + self.block(number)?.rank(key)))
     }
 
-    /// The block and the place where `key` would be.
-    fn find(&self, key: &[u8]) -> (usize, usize) {
-        let block = self.blocks.partition_point(|block| block.entry(0).0 <= key).saturating_sub(1);
-        (block, self.blocks.get(block).map_or(0, |block| block.rank(key)))
+    /// The block where `key` would be.
+    fn find(&self, key: &[u8]) -> Option<usize> {
+        self.slots.partition_point(|slot| &self.separators[slot.separator.clone()] <= key).checked_sub(1)
     }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        self.meter.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.space.memory_bytes.fetch_sub(self.memory_bytes, Ordering::Relaxed);
+        self.space.release(&self.pages);
     }
 }
 
-/// Iterates over the rest of a run.
+pub(crate) struct RunBuilder {
+    run: Run,
+    open: Entries,
+    previous: Option<Block>,
+    prefers_disk: bool,
+}
+
+impl RunBuilder {
+    pub fn new(space: &Arc<Space>) -> Self {
+        let (slots, separators, pages) = Default::default();
+        let run = Run { slots, separators, pages, count: 0, memory_bytes: 0, space: space.clone() };
+        Self { run, open: Entries::default(), previous: None, prefers_disk: false }
+    }
+
+    /// For rows that are seldom read.
+    pub fn on_disk(space: &Arc<Space>) -> Self {
+        Self { prefers_disk: true, ..Self::new(space) }
+    }
+
+    /// Rows must ascend strictly.
+    #[inline]
+    pub fn push(&mut self, entry: Entry<'_>) {
+        if self.open.bytes_with(entry) > PAGE_BYTES {
+            self.seal();
+        }
+        self.open.push(entry);
+    }
+
+    /// Without the last few rows.
+    pub fn so_far(&self) -> &Run {
+        &self.run
+    }
+
+    pub fn finish(mut self) -> Arc<Run> {
+        self.seal();
+        self.run.slots.shrink_to_fit();
+        Arc::new(self.run)
+    }
+
+    fn seal(&mut self) {
+        let (Some(block), run) = (self.open.seal(), &mut self.run) else { return };
+        let (first, bytes, first_page) = (block.row(0), block.bytes(), run.pages.len() as u32);
+        let common = |before: &Block| before.row(before.len() - 1).iter().zip(first).take_while(|(a, b)| a == b).count();
+        let length = self.previous.as_ref().map_or(0, |before| first.len().min(common(before) + 1));
+        let is_tiny = run.slots.is_empty() && bytes.len() < PAGE_BYTES / 4;
+        let has_room = !self.prefers_disk && run.space.memory_bytes() < run.space.options.resident_bytes(run.bytes());
+        let (place, kept_bytes) = if !is_tiny && !has_room && run.space.write(bytes, &mut run.pages) {
+            (Place::Disk { first_page, length: bytes.len() as u32, checksum: crc32c::crc32c(bytes) }, size_of::<u32>())
+        } else {
+            (Place::Memory(block.clone()), bytes.len())
+        };
+        run.slots.push(Slot { separator: run.separators.len()..run.separators.len() + length, start: run.count, place });
+        run.separators.extend_from_slice(&first[..length]);
+        let added_bytes = size_of::<Slot>() + length + kept_bytes;
+        (run.count, run.memory_bytes) = (run.count + block.len(), run.memory_bytes + added_bytes);
+        run.space.memory_bytes.fetch_add(added_bytes, Ordering::Relaxed);
+        self.previous = Some(block);
+    }
+}
+
+/// A row of a run.
 pub(crate) struct Cursor<'a> {
-    blocks: &'a [Block],
+    run: &'a Run,
+    number: usize,
+    block: Cow<'a, Block>,
     at: usize,
     sign: i64,
 }
 
 impl Cursor<'_> {
-    pub fn negated(self) -> Self {
-        Self { sign: -self.sign, ..self }
+    #[inline]
+    pub fn row(&self) -> &[u8] {
+        self.block.row(self.at)
     }
-}
 
-impl<'a> Iterator for Cursor<'a> {
-    type Item = Entry<'a>;
+    #[inline]
+    pub fn weight(&self) -> i64 {
+        self.block.weight(self.at).wrapping_mul(self.sign)
+    }
 
-    fn next(&mut self) -> Option<Entry<'a>> {
-        if self.at == self.blocks.first()?.ends.len() {
-            (self.blocks, self.at) = (&self.blocks[1..], 0);
+    /// Returns whether there is another row.
+    #[inline]
+    pub fn advance(&mut self, is_backward: bool) -> Result<bool> {
+        let step = if is_backward { -1 } else { 1 };
+        self.at = self.at.wrapping_add_signed(step);
+        if self.at >= self.block.len() {
+            self.number = self.number.wrapping_add_signed(step);
+            if self.number >= self.run.slots.len() {
+                return Ok(false);
+            }
+            self.block = self.run.block(self.number)?;
+            self.at = if is_backward { self.block.len() - 1 } else { 0 };
         }
-        let (row, weight) = self.blocks.first()?.entry(self.at);
-        self.at += 1;
-        Some((row, weight.wrapping_mul(self.sign)))
+        Ok(true)
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 
-use super::levels::Merge;
-use super::run::{Entry, Run};
+use tiderace_base::error::Result;
+
+use super::block::{Entries, Entry};
+use super::merge::Sum;
 
 pub(crate) const BATCH_ROWS: usize = if cfg!(test) { 16 } else { 1024 };
 const BATCH_BYTES: usize = 256 << 10;
@@ -49,36 +50,32 @@ impl Scan {
     }
 
     /// The next batch. `runs` must be the same in each call.
-    pub fn read<'a>(&mut self, runs: &'a [Arc<Run>], rows_max: usize) -> Vec<Entry<'a>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let mut is_left_over = |&(row, weight): &Entry<'a>| {
-            let copies = if self.repeats_rows { weight.max(1) } else { 1 };
+    pub fn read(&mut self, runs: Sum<'_>, rows_max: usize) -> Result<Entries> {
+        let (mut found, mut bytes) = (Entries::default(), 0);
+        let mut takes = |(row, weight): Entry<'_>| {
+            let (copies, weight) = if self.repeats_rows && weight > 0 { (weight, 1) } else { (1, weight) };
             while self.repeated < copies {
                 if found.len() >= rows_max.min(BATCH_ROWS) || bytes >= BATCH_BYTES {
-                    return true;
+                    return false;
                 }
-                found.push((row, weight / copies));
+                found.push((row, weight));
                 bytes += row.len();
                 self.repeated += 1;
             }
             self.repeated = 0;
-            false
+            true
         };
         while let Some(Range { start, end }) = self.ranges.front_mut() {
-            let next = match self.is_backward {
-                false => Merge::new(runs.iter().map(|run| run.seek(start)), Some(end)).find(&mut is_left_over),
-                true => Merge::backward(runs.iter().map(|run| run.seek_back(end)), start).find(&mut is_left_over),
-            };
-            if let Some((row, _)) = next {
+            if let Some(row) = runs.visit(start.as_slice()..end.as_slice(), self.is_backward, &mut takes)? {
                 if self.is_backward {
-                    *end = [row, &[0]].concat()
+                    *end = [&row[..], &[0]].concat()
                 } else {
-                    *start = row.to_vec()
+                    *start = row
                 }
                 break;
             }
             self.ranges.pop_front();
         }
-        found
+        Ok(found)
     }
 }

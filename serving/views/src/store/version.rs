@@ -3,13 +3,15 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use tiderace_base::batch::DeltaBatch;
+use arrow::array::RecordBatch;
 use tiderace_base::error::Result;
 use tiderace_base::key::{Keys, hash};
 
+use super::block::Entry;
 use super::levels::Levels;
 use super::order::Order;
-use super::run::{Meter, Run};
+use super::run::Run;
+use super::space::Space;
 
 /// Which version a reader sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +32,10 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    pub(crate) fn epoch(&self) -> u64 {
+        self.version.as_ref().map_or(0, |version| version.epoch)
+    }
+
     pub(crate) fn content(&self, view: usize) -> Option<Arc<Content>> {
         self.version.as_ref()?.views().get(view)?.clone()
     }
@@ -38,12 +44,13 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct Version {
     pub created: Instant,
+    epoch: u64,
     views: Mutex<Vec<Option<Arc<Content>>>>,
 }
 
 impl Version {
-    pub fn new(views: Vec<Option<Arc<Content>>>) -> Self {
-        Self { created: Instant::now(), views: Mutex::new(views) }
+    pub fn new(views: Vec<Option<Arc<Content>>>, epoch: u64) -> Self {
+        Self { created: Instant::now(), epoch, views: Mutex::new(views) }
     }
 
     /// The writer may remove a view's content to free memory, but never changes it.
@@ -67,32 +74,54 @@ impl Content {
         Self { orders: vec![Levels::default(); orders], rows: 0, digest: 0 }
     }
 
-    pub fn bytes(&self) -> usize {
-        self.orders.iter().map(Levels::bytes).sum()
+    pub fn size(&self, of_run: fn(&Run) -> usize) -> usize {
+        self.orders.iter().flat_map(|levels| &levels.runs).map(|run| of_run(run)).sum()
     }
 
-    pub fn add_batch(&mut self, batch: &DeltaBatch, orders: &[Order], meter: &Meter) -> Result<()> {
+    pub fn memory_bytes(&self) -> usize {
+        self.size(Run::memory_bytes)
+    }
+
+    /// Adds the rows to its last `orders`. They are counted with the first.
+    pub fn add_rows(
+        &mut self,
+        rows: &RecordBatch,
+        weight: impl Fn(usize) -> i64,
+        orders: &[Order],
+        space: &Arc<Space>,
+    ) -> Result<()> {
         let mut keys = Keys::default();
-        for (at, order) in orders.iter().enumerate() {
-            order.encode(&batch.rows, &mut keys)?;
-            let entries: Vec<_> = (0..batch.num_rows()).map(|row| (keys.key(row), batch.weights.get(row))).collect();
+        for (at, order) in (self.orders.len() - orders.len()..).zip(orders) {
+            order.encode(rows, &mut keys)?;
+            let entries: Vec<_> = (0..rows.num_rows()).map(|row| (keys.key(row), weight(row))).collect();
             if at == 0 {
-                entries.iter().for_each(|(row, weight)| self.count(*weight, hash(row).wrapping_mul(*weight as u64)));
+                entries.iter().for_each(|entry| self.count_entry(*entry));
             }
-            self.orders[at].add(Arc::new(Run::from_unsorted(entries, meter)), meter);
+            self.orders[at].add(Run::from_unsorted(entries, space), space)?;
         }
         Ok(())
     }
 
-    pub fn add(&mut self, changes: &Self, meter: &Meter) {
+    pub fn add(&mut self, changes: &Self, space: &Arc<Space>) -> Result<()> {
         for (levels, added) in self.orders.iter_mut().zip(&changes.orders) {
-            added.runs().iter().for_each(|run| levels.add(run.clone(), meter));
+            added.runs.iter().try_for_each(|run| levels.add(run.clone(), space))?;
         }
+        self.count(changes.rows, changes.digest);
+        Ok(())
+    }
+
+    /// Like [`Self::add`], but it goes on sharing all of its runs.
+    pub fn add_unmerged(&mut self, changes: &Self) {
+        self.orders.iter_mut().zip(&changes.orders).for_each(|(levels, added)| levels.runs.extend_from_slice(&added.runs));
         self.count(changes.rows, changes.digest);
     }
 
-    pub fn compact(&mut self, meter: &Meter) {
-        self.orders.iter_mut().for_each(|levels| levels.compact(meter));
+    pub fn compact(&mut self, space: &Arc<Space>) -> Result<()> {
+        self.orders.iter_mut().try_for_each(|levels| levels.compact(space))
+    }
+
+    pub fn count_entry(&mut self, (row, weight): Entry<'_>) {
+        self.count(weight, hash(row).wrapping_mul(weight as u64));
     }
 
     fn count(&mut self, rows: i64, digest: u64) {

@@ -12,7 +12,7 @@ use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_engine::error::Code;
 use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 use tiderace_runner::group::Group;
-use tiderace_views::ViewState;
+use tiderace_views::{ViewState, ViewStatus};
 
 use super::tls::CertificateCounts;
 use crate::job::connectors::ConnectorReport;
@@ -134,6 +134,8 @@ metrics! {
     VIEW_SERVED = Gauge "tiderace_view_served" ["view"] "1 if a materialized view can be queried; 0 while it loads, or after it has exceeded its memory.";
     VIEW_ROWS = Gauge "tiderace_view_rows" ["view"] "Rows in the served copy of a view.";
     VIEW_SIZE = Gauge "tiderace_view_size_bytes" ["view"] "Size of the served copy of a view, with its indexes.";
+    VIEW_DISK = Gauge "tiderace_view_disk_bytes" ["view"] "The part of the served copy of a view that is on disk.";
+    READER_STALENESS = Gauge "tiderace_reader_staleness_seconds" [] "Time since a reader last had the job's latest version. Only readers have it, beside the metrics of serving and views.";
     VIEW_AGE = Gauge "tiderace_view_age_seconds" ["view"] "Time since the served copy of a view was last brought up to date.";
     VIEW_ROWS_READ = Counter "tiderace_view_rows_read_total" ["view"] "Rows that queries have read from a view in the current run.";
     VIEW_LOOKUPS = Counter "tiderace_view_lookups_total" ["view"] "Lookups by key or index in the current run.";
@@ -311,12 +313,32 @@ fn copies(page: &Page, cluster: &ClusterStatus) -> prometheus::Result<()> {
 
 fn serving(page: &Page, host: &Host) -> prometheus::Result<()> {
     let Some((clients, server)) = host.clients().zip(host.server()) else { return Ok(()) };
-    page.set_all(&[(SQL_CONNECTIONS, server.connections() as u64), (RELOAD_FAILING, clients.is_reload_failing().into())])?;
-    for view in server.views().unwrap_or_default() {
+    served(page, server.connections(), clients.is_reload_failing(), &server.views().unwrap_or_default())
+}
+
+/// The inputs of a reader's scrape.
+pub(crate) struct ReaderFacts {
+    pub views: Vec<ViewStatus>,
+    pub connections: usize,
+    pub is_reload_failing: bool,
+    pub staleness: Duration,
+}
+
+pub(crate) fn render_reader(facts: &ReaderFacts) -> prometheus::Result<String> {
+    let page = Page::new()?;
+    page.set(READER_STALENESS, &[], facts.staleness.as_secs_f64())?;
+    served(&page, facts.connections, facts.is_reload_failing, &facts.views)?;
+    page.text()
+}
+
+fn served(page: &Page, connections: usize, is_reload_failing: bool, views: &[ViewStatus]) -> prometheus::Result<()> {
+    page.set_all(&[(SQL_CONNECTIONS, connections as u64), (RELOAD_FAILING, is_reload_failing.into())])?;
+    for view in views {
         let label = [view.name.as_str()];
         page.set(VIEW_SERVED, &label, f64::from(view.state == ViewState::Served))?;
         page.set(VIEW_ROWS, &label, view.rows as f64)?;
         page.set(VIEW_SIZE, &label, view.bytes as f64)?;
+        page.set(VIEW_DISK, &label, view.disk_bytes as f64)?;
         page.set(VIEW_ROWS_READ, &label, view.rows_read as f64)?;
         page.set(VIEW_LOOKUPS, &label, view.lookups as f64)?;
         if let Some(age) = view.age {

@@ -24,6 +24,7 @@ use self::validate::validate;
 use crate::lock;
 use crate::queue::{Accepted, Refusal};
 use crate::source::{Run, Table};
+use crate::tokens::token;
 
 /// How long a request waits for a job that is starting.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +49,9 @@ pub(crate) fn router(tables: Tables, access: Access) -> Router {
 async fn handle(State(endpoint): State<Endpoint>, Path(name): Path<String>, request: Request) -> Response {
     let (head, mut body) = request.into_parts();
     match endpoint.ingest(&name, head, &mut body).await {
-        Ok(accepted) => ([(header::CONTENT_TYPE, "application/json")], acknowledgement(accepted)).into_response(),
+        Ok((accepted, token)) => {
+            ([(header::CONTENT_TYPE, "application/json")], [("tiderace-token", token)], acknowledgement(accepted)).into_response()
+        }
         Err(refusal) => {
             body::discard(body).await;
             refusal.into_response()
@@ -57,7 +60,7 @@ async fn handle(State(endpoint): State<Endpoint>, Path(name): Path<String>, requ
 }
 
 impl Endpoint {
-    async fn ingest(&self, name: &str, head: Parts, body: &mut Body) -> Result<Accepted, HttpError> {
+    async fn ingest(&self, name: &str, head: Parts, body: &mut Body) -> Result<(Accepted, String), HttpError> {
         let (table, login) = self.authorize(name, &head)?;
         let run =
             timeout(START_TIMEOUT, started(&table)).await.ok().flatten().ok_or_else(|| refused(name, Refusal::NotRunning))?;
@@ -65,7 +68,7 @@ impl Endpoint {
         let decoder = run.decoders.clone().acquire_owned().await.map_err(Diagnostic::internal)?;
         // The role may have been revoked while the body arrived.
         login.as_ref().map_or(Ok(()), |login| login.require_insert(name))?;
-        let queue = run.queue.clone();
+        let (queue, origin) = (run.queue.clone(), run.origin);
         let submit = move || {
             // They are held here, because this goes on if the client disconnects.
             let _permits = (reserved, decoder);
@@ -74,7 +77,7 @@ impl Endpoint {
         };
         let accepted = tokio::task::spawn_blocking(submit).await.map_err(|_| unconfirmed(name))??;
         let is_durable = timeout(WRITE_TIMEOUT, queue.durable(accepted.receipt.sequence)).await.unwrap_or(false);
-        if is_durable { Ok(accepted) } else { Err(unconfirmed(name)) }
+        if is_durable { Ok((accepted, token(origin, accepted.receipt.sequence))) } else { Err(unconfirmed(name)) }
     }
 
     /// A table with a signature needs no login. Its signature is verified once the body has arrived.

@@ -46,9 +46,15 @@ fn of_item(item: &SelectItem) -> Option<String> {
         SelectItem::ExprWithAlias { alias, .. } => {
             Some(if alias.quote_style.is_some() { alias.value.clone() } else { alias.value.to_ascii_lowercase() })
         }
-        SelectItem::UnnamedExpr(expr) => Some(own_name(expr).or_else(|| fallback(expr)).unwrap_or_else(|| "?column?".to_owned())),
+        SelectItem::UnnamedExpr(expr) => Some(column_name(expr)),
         _ => None,
     }
+}
+
+/// The name of an expression without an alias.
+#[must_use]
+pub fn column_name(expr: &Expr) -> String {
+    own_name(expr).or_else(|| fallback(expr)).unwrap_or_else(|| "?column?".to_owned())
 }
 
 /// A name that casts and CASE pass on.

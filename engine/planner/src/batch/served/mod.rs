@@ -23,6 +23,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
 use sqlparser::ast::{Ident, ObjectNamePart, Query, TableFactor};
 
+pub use self::column_names::column_name;
 pub use self::dialect::CLIENT_TEXT;
 use super::answer::to_diagnostic;
 use super::files::interruptible;
@@ -35,7 +36,7 @@ use crate::error::{Code, Diagnostic, Result, Span};
 use crate::normalize::{numbers, rewrite, size};
 use crate::optimize::budget::{Budget, plan_size};
 use crate::optimize::checked_expressions::uncompiled;
-use crate::parse::ast::{Emit, StatementKind, StreamQuery};
+use crate::parse::ast::{Emit, Statement, StatementKind, StreamQuery};
 use crate::parse::{names, script};
 use crate::settings::version::PlanVersion;
 use crate::time::Zone;
@@ -46,6 +47,9 @@ const STEPS_MAX: usize = 500;
 
 /// Finds a table by the parts of its name.
 pub type Resolve<'a> = dyn FnMut(&[Ident]) -> Result<Arc<dyn TableProvider>> + 'a;
+
+/// Rewrites a query as it was written, and returns further functions for it.
+pub type Adapt<'a> = dyn FnMut(&mut Query) -> Result<Vec<Arc<ScalarUDF>>> + 'a;
 
 /// Plans queries in one time zone. Costly to create.
 #[derive(Debug)]
@@ -107,10 +111,14 @@ impl QueryPlanner {
         &self,
         sql: &str,
         declared: &[Option<DataType>],
-        functions: &[Arc<ScalarUDF>],
+        adapt: &mut Adapt<'_>,
         resolve: &mut Resolve<'_>,
     ) -> Result<PlannedQuery> {
-        let mut query = parse(sql, rewrite::statement)?;
+        let mut statement = parse(sql)?;
+        let written = query_of(&mut statement)?.clone();
+        let functions = adapt(query_of(&mut statement)?)?;
+        rewrite::statement(&mut statement, true).into_iter().next().map_or(Ok(()), Err)?;
+        let mut query = query_of(&mut statement)?.clone();
         let context = self.empty_context().map_err(Diagnostic::internal)?;
         functions.iter().for_each(|function| context.register_udf(ScalarUDF::clone(function)));
         register_tables(&mut query, &context, resolve)?;
@@ -127,7 +135,7 @@ impl QueryPlanner {
         }
         let parameters = types.iter_mut().map(|known| known.get_or_insert(DataType::Utf8View).clone()).collect();
         let plan = self.logical(&context, query, &types, sql)?;
-        let postgres_names = column_names::of(&parse(sql, |_, _| Vec::new())?, plan.schema().fields().len());
+        let postgres_names = column_names::of(&written, plan.schema().fields().len());
         Ok(PlannedQuery { plan, parameters, postgres_names })
     }
 
@@ -213,22 +221,26 @@ fn not_a_query() -> Diagnostic {
     Diagnostic::new(Code::ReadOnly, "only a single query is allowed here").hint("to change the job, edit its SQL")
 }
 
-fn parse(sql: &str, normalize: script::Normalize) -> Result<Query> {
+fn parse(sql: &str) -> Result<Statement> {
     // A client has no variables, so `${name}` stands for itself.
     let names = sql.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let unchanged: BTreeMap<_, _> = names.map(|name| (name.to_owned(), format!("${{{name}}}"))).collect();
-    let script = script::parse_up_to(sql, &unchanged, script::SHALLOW_MAX, true, normalize).into_result();
+    let script = script::parse_up_to(sql, &unchanged, script::SHALLOW_MAX, true, |_, _| Vec::new()).into_result();
     let script = script.map_err(|errors| errors.0.into_iter().next().unwrap_or_else(not_a_query))?;
     let [statement] = <[_; 1]>::try_from(script.statements).map_err(|_| not_a_query())?;
-    let StatementKind::Query(StreamQuery { query, emit, .. }) = statement.kind else { return Err(not_a_query()) };
-    if emit != Emit::default() {
+    Ok(statement)
+}
+
+fn query_of(statement: &mut Statement) -> Result<&mut Query> {
+    let StatementKind::Query(StreamQuery { query, emit, .. }) = &mut statement.kind else { return Err(not_a_query()) };
+    if *emit != Emit::default() {
         return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT is not supported here").hint("use SUBSCRIBE to follow a view"));
     }
-    if size::steps(&*query, &mut |_| Ok(0))? > STEPS_MAX {
+    if size::steps(&**query, &mut |_| Ok(0))? > STEPS_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("the query has more than {STEPS_MAX} steps"))
             .hint("split it, or move a part of it into a materialized view"));
     }
-    Ok(*query)
+    Ok(query)
 }
 
 /// Registers each relation under an internal name, as two schemas may have tables of the same name.

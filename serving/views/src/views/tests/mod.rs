@@ -4,6 +4,7 @@
 mod limits;
 mod paths;
 mod queries;
+mod restarts;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use tiderace_base::time::Zone;
 use tiderace_runtime::runtime::{FeedEvent, FeedMark};
 
 use crate::store::Writer;
+use crate::store::space::Space;
 use crate::{Options, Read, Snapshot, Statement, ViewInfo, Views};
 
 /// The columns `k`, `name` and `n`.
@@ -93,10 +95,14 @@ struct Fixture {
 
 impl Fixture {
     fn new(cores: usize, memory_bytes: usize) -> Self {
+        Self::with(cores, Options::new(memory_bytes))
+    }
+
+    fn with(cores: usize, options: Options) -> Self {
         let (schema, indexes) = (batch(&[]).rows.schema(), vec![("by_name".to_owned(), vec![1, 2])]);
         let info = |name: &str| ViewInfo { name: name.into(), schema: schema.clone(), key: Vec::new(), indexes: indexes.clone() };
-        let options = Options::new(memory_bytes).only(["v", "w"].map(String::from));
-        let views = Views::new(["hidden", "v", "w"].map(info).into(), Zone::UTC, options).unwrap();
+        let options = options.only(["v", "w"].map(String::from));
+        let views = Views::new(["hidden", "v", "w"].map(info).into(), Zone::UTC, Space::new(options)).unwrap();
         let mut this = Self { writer: Writer::new(views.store.clone()), views, epoch: 0 };
         this.apply(FeedEvent::Started { cores, has_checkpoints: true });
         this
@@ -104,7 +110,7 @@ impl Fixture {
 
     fn apply(&mut self, event: FeedEvent) {
         self.writer.apply(event).unwrap();
-        while self.writer.enforce_budget().is_some() {}
+        while self.writer.enforce_budget().unwrap().is_some() {}
     }
 
     /// An epoch on one core, with a checkpoint of its own.

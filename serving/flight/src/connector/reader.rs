@@ -1,0 +1,83 @@
+//! Hands what the client has received to the job.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tiderace_base::batch::Weights;
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_base::ids::SplitId;
+use tiderace_connect::connect::{SourceBatch, SourceEvent, SourcePoll, SourceReader};
+use tiderace_views::Delivered;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc::{Receiver, channel};
+
+use super::client::{self, Delivery};
+use super::{POSITION, Table};
+
+const ROWS: SplitId = SplitId(0);
+/// Holds the watermark within a checkpoint of the other job, whose rows come by key and not by time.
+const UNFINISHED: SplitId = SplitId(1);
+const POLL_WAIT: Duration = Duration::from_millis(50);
+
+pub(super) struct Reader {
+    /// The client runs only during polls.
+    runtime: Option<Runtime>,
+    deliveries: Receiver<Result<Delivery>>,
+    position: Delivered,
+    is_reported: bool,
+    has_opened: bool,
+    is_holding: bool,
+}
+
+impl Reader {
+    pub fn start(table: Arc<Table>, position: Delivered) -> Result<Self> {
+        let (runtime, (sender, deliveries)) =
+            (Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?, channel(1));
+        runtime.spawn(client::follow(table, position.clone(), sender));
+        Ok(Self { runtime: Some(runtime), deliveries, position, is_reported: false, has_opened: false, is_holding: false })
+    }
+}
+
+impl SourceReader for Reader {
+    fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        out.extend((!std::mem::replace(&mut self.has_opened, true)).then_some(SourceEvent::SplitOpened(ROWS)));
+        let next = async { tokio::time::timeout(POLL_WAIT, self.deliveries.recv()).await.ok() };
+        let (mut batches, mut answer) = (Vec::new(), SourcePoll::Idle);
+        if let Some(delivery) = self.runtime.as_ref().and_then(|runtime| runtime.block_on(next)) {
+            let delivery = delivery.ok_or_else(|| Diagnostic::internal("the client of a view has ended"))??;
+            (batches, self.position, self.is_reported, answer) = (delivery.batches, delivery.position, false, SourcePoll::More);
+        }
+        let was_holding = std::mem::replace(&mut self.is_holding, self.position.part.is_some());
+        out.extend((self.is_holding && !was_holding).then_some(SourceEvent::SplitOpened(UNFINISHED)));
+        for (rows, weights) in batches {
+            out.push(SourceEvent::Rows(SourceBatch {
+                split: ROWS,
+                rows,
+                weights: Weights::from_vec(weights),
+                rejected: Vec::new(),
+            }));
+        }
+        out.extend((was_holding && !self.is_holding).then_some(SourceEvent::SplitFinished(UNFINISHED)));
+        Ok(answer)
+    }
+
+    fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
+        changed.extend((!std::mem::replace(&mut self.is_reported, true)).then(|| (POSITION, json!(self.position))));
+    }
+
+    fn split_key(&self, split: SplitId) -> Option<u64> {
+        (split == ROWS).then_some(0)
+    }
+
+    fn split_name(&self, split: SplitId) -> Option<String> {
+        Some(if split == ROWS { "the view" } else { "the rest of the view's checkpoint" }.to_owned())
+    }
+}
+
+/// A lookup of a name cannot be canceled, and is not waited for.
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}

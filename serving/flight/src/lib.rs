@@ -1,0 +1,13 @@
+//! Arrow Flight SQL on the SQL port, and the connector `tiderace`, which reads another job's view through it.
+//! See `docs/design/flight.md`.
+
+#![forbid(unsafe_code)]
+
+mod connector;
+mod errors;
+mod ipc;
+mod messages;
+mod server;
+
+pub use connector::register;
+pub use server::accept;

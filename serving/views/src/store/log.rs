@@ -1,0 +1,156 @@
+//! Keeps the committed rows and history of the views that have subscribers in files, so that tokens outlast the process.
+//!
+//! A log has the steps of the history, then the rows after them, then later steps. Each prefix that includes the rows is valid.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::frame::{self, Frame};
+use super::history::{History, Past, Step};
+use super::levels::Levels;
+use super::run::{Run, RunBuilder};
+use super::space::{Space, available_bytes};
+use crate::ViewInfo;
+
+/// A log is written anew when it has doubled, and grown by this much.
+const GROWTH_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 16 << 20 };
+/// How long the previous run may take to write its last checkpoint.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+enum Note {
+    Start { time: u64, digest: u64 },
+    Step { time: u64, digest: u64, followed_at: u64 },
+    Run,
+    EndOfRows { followed_at: u64 },
+}
+
+pub(super) struct Logs {
+    folder: PathBuf,
+    lock: Option<File>,
+    /// By the view's identity, with the size at which each is written anew.
+    files: BTreeMap<u64, (File, u64)>,
+}
+
+impl Logs {
+    pub fn new(folder: PathBuf) -> Self {
+        Self { folder, lock: None, files: BTreeMap::new() }
+    }
+
+    fn path(&self, view: u64) -> PathBuf {
+        self.folder.join(format!("{view:016x}.log"))
+    }
+
+    fn lock(&mut self) -> io::Result<()> {
+        let began = Instant::now();
+        while self.lock.is_none() {
+            let folder = fs::create_dir_all(&self.folder).and_then(|()| File::open(&self.folder))?;
+            match folder.try_lock() {
+                Ok(()) => self.lock = Some(folder),
+                Err(fs::TryLockError::WouldBlock) if began.elapsed() < LOCK_WAIT => std::thread::sleep(LOCK_WAIT / 500),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// What earlier runs have left of `views`, by their numbers. Removes all other logs.
+    pub fn load(&mut self, views: &[ViewInfo], space: &Arc<Space>) -> io::Result<BTreeMap<usize, Past>> {
+        let (paths, mut found) = (Vec::from_iter(views.iter().map(|view| self.path(view.identity()))), BTreeMap::new());
+        if self.folder.exists() {
+            self.lock()?;
+            for entry in fs::read_dir(&self.folder)? {
+                let path = entry?.path();
+                match paths.iter().position(|known| *known == path).and_then(|view| Some((view, read(&path, space)?))) {
+                    Some((view, past)) => drop(found.insert(view, past)),
+                    None => fs::remove_file(path)?,
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    pub fn has(&self, view: u64) -> bool {
+        self.files.contains_key(&view)
+    }
+
+    pub fn remove(&mut self, view: u64) {
+        self.files.remove(&view);
+        for path in [self.path(view), self.folder.join("next")] {
+            let _may_be_missing = fs::remove_file(path);
+        }
+    }
+
+    /// Returns `false` if the log must be written anew instead.
+    pub fn append(&mut self, view: u64, step: &Step, followed_at: u64) -> io::Result<bool> {
+        let Some((file, bytes_max)) = self.files.get_mut(&view) else { return Ok(false) };
+        let bytes = file.stream_position()? + step.changes.bytes() as u64;
+        if bytes > *bytes_max || bytes > available_bytes(&self.folder) as u64 / 2 {
+            return Ok(false);
+        }
+        write_step(file, step, followed_at).and_then(|()| file.sync_data()).map(|()| true)
+    }
+
+    pub fn rewrite(&mut self, view: u64, Past { rows, history }: &Past) -> io::Result<()> {
+        self.lock()?;
+        if rows.sum().bytes() + history.memory_bytes() + history.disk_bytes() > available_bytes(&self.folder) / 3 {
+            return Err(io::Error::other("it would take more than a third of the volume's free space"));
+        }
+        let (next, (time, digest), followed_at) = (self.folder.join("next"), history.start(), history.followed_at());
+        let mut file = File::create(&next)?;
+        file.write_all(&frame::note(&Note::Start { time, digest }))?;
+        history.steps().try_for_each(|step| write_step(&mut file, step, followed_at))?;
+        rows.runs.iter().try_for_each(|run| write_run(&mut file, run, &Note::Run))?;
+        file.write_all(&frame::note(&Note::EndOfRows { followed_at }))?;
+        file.sync_data()?;
+        fs::rename(next, self.path(view))?;
+        self.lock.iter().try_for_each(File::sync_all)?;
+        let bytes_max = 2 * file.stream_position()? + GROWTH_BYTES_MIN;
+        self.files.insert(view, (file, bytes_max));
+        Ok(())
+    }
+}
+
+fn write_step(file: &mut File, step: &Step, followed_at: u64) -> io::Result<()> {
+    write_run(file, &step.changes, &Note::Step { time: step.time, digest: step.digest, followed_at })
+}
+
+fn write_run(file: &mut File, run: &Run, note: &Note) -> io::Result<()> {
+    for block in run.blocks() {
+        file.write_all(&frame::rows(0, &*block.map_err(|error| io::Error::other(error.message))?))?;
+    }
+    file.write_all(&frame::note(note))
+}
+
+/// Reads up to the end, or the first damage.
+fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
+    let (mut input, mut run) = (BufReader::new(File::open(path).ok()?), RunBuilder::on_disk(space));
+    let (mut rows, mut history, mut has_rows) = (Levels::default(), History::default(), false);
+    let take = |run: &mut RunBuilder| std::mem::replace(run, RunBuilder::on_disk(space)).finish();
+    while let Ok(frame) = frame::read(&mut input) {
+        match frame {
+            Frame::Rows(_, block) => block.entries().for_each(|entry| run.push(entry)),
+            Frame::Note(Note::Start { time, digest }) => history.restart(time, digest),
+            Frame::Note(Note::Run) => rows.runs.push(take(&mut run)),
+            Frame::Note(Note::EndOfRows { followed_at }) => (has_rows, history.last_followed) = (true, followed_at),
+            Frame::Note(Note::Step { time, digest, followed_at }) => {
+                let changes = take(&mut run);
+                if has_rows {
+                    rows.add(changes.clone(), space).ok()?;
+                }
+                history.push(Step::new(time, changes, digest));
+                history.last_followed = followed_at;
+            }
+        }
+        while history.memory_bytes() > space.options.history_bytes() {
+            history.drop_oldest();
+        }
+    }
+    (has_rows && history.is_followed()).then_some(Past { rows, history })
+}
