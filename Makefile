@@ -204,7 +204,7 @@ bench-databases: setup ## Measure snapshots, logs, many tables and verify, with 
 	cargo build --release --locked --bin tiderace
 	worker/benches/databases "$(TIDERACE)" $(BENCH)
 
-bench-serving: services ## Measure lookups in views beside PostgreSQL, HTTP ingest, and the cost of user functions
+bench-serving: services ## Measure lookups, readers and Flight SQL beside PostgreSQL, HTTP ingest, and the cost of user functions
 	cargo build --release --locked --bin tiderace
 	worker/benches/serving "$(TIDERACE)"
 	engine/connectors/webhook/bench.py "$(TIDERACE)"

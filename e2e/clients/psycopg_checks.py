@@ -225,6 +225,32 @@ class Checks(unittest.TestCase):
         for sql in zones + resets:
             self.assertEqual(outcome(self.ours, sql), outcome(self.oracle, sql), sql)
 
+    def test_the_catalog_and_usual_functions(self):
+        def outcome(connection, sql, is_binary):
+            cursor = connection.execute(sql, binary=is_binary)
+            return [(column.name, column.type_code) for column in cursor.description], cursor.fetchall()
+
+        self.oracle.execute("""CREATE MATERIALIZED VIEW items AS
+            SELECT id, 'item ' || id AS name, (id * 0.25)::numeric(10, 2) AS price FROM generate_series(1, 3000::int8) id;
+            CREATE INDEX items_by_name ON items (name, price)""")
+        self.addCleanup(self.oracle.execute, "DROP MATERIALIZED VIEW items")
+        for sql in (Path(__file__).parent / "like_postgresql.sql").read_text().splitlines()[1:]:
+            with self.subTest(sql):
+                for is_binary in (False, True):
+                    self.assertEqual(outcome(self.ours, sql, is_binary), outcome(self.oracle, sql, is_binary))
+
+    def test_parameters_without_types(self):
+        self.assertEqual(self.rows("SELECT substr('abcd', %s, %s), %s * interval '1 day'", "2", "2", "3"), [("bc", timedelta(3))])
+
+    def test_postgres_fdw(self):
+        job = self.ours.info
+        with self.oracle.transaction(force_rollback=True):
+            self.oracle.execute(f"""CREATE EXTENSION postgres_fdw; CREATE SCHEMA job;
+                CREATE SERVER job FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '{job.port}', dbname 'job');
+                CREATE USER MAPPING FOR PUBLIC SERVER job OPTIONS (user '{job.user}', password '{job.password}');
+                IMPORT FOREIGN SCHEMA public FROM SERVER job INTO job""")
+            self.assertEqual(self.oracle.execute("SELECT name FROM job.items WHERE id = 2").fetchall(), [("item 2",)])
+
     def test_a_subscription_takes_parameters(self):
         self.ours.autocommit = False
         with self.ours.cursor("c") as cursor:

@@ -54,6 +54,7 @@ case ${1:-} in
     install_packages 0
     cd "$HERE/../../serving/console"
     "$NODE_PATH/.bin/tsc"
-    "$NODE_PATH/.bin/eslint" --max-warnings 0 ;;
+    "$NODE_PATH/.bin/eslint" --max-warnings 0
+    "$NODE_PATH/.bin/eslint" --max-warnings 0 --stdin --stdin-filename tests/node_checks.cjs <"$HERE/../clients/node_checks.cjs" ;;
   *) die "usage: ${0##*/} install|available|lint|node ARGUMENT…" ;;
 esac

@@ -4,6 +4,8 @@
 #   sql-clients.sh install
 #   sql-clients.sh psql ARGUMENT…
 #   sql-clients.sh psycopg|jdbc|pgx URL   runs that driver's checks against e2e/clients/job.sql
+#   sql-clients.sh libraries|flight|node URL   the same for Python's libraries, ADBC's Flight SQL, and Node's libraries
+#   sql-clients.sh python ARGUMENT…       a Python that has these libraries
 #   sql-clients.sh lint
 #
 # A client whose language isn't installed exits with 77, so its test skips. In CI that is a failure.
@@ -13,17 +15,21 @@ SERVICE=sql-clients
 CHECKS=$HERE/../clients
 PSYCOPG=3.3.11
 JDBC=42.7.8
+LIBRARIES=(adbc-driver-flightsql==1.13.0 adbc-driver-postgresql==1.13.0 asyncpg==0.32.0 connectorx==0.4.6
+  pandas==3.1.2 polars==2.2.0 "psycopg[binary]==$PSYCOPG" psycopg2-binary==2.9.13 pyarrow==27.0.0 sqlalchemy==2.1.10)
+NODE=(kysely@0.28.21 pg@8.23.1 sequelize@6.37.8 typeorm@1.1.4)
 PATH=$PATH:/usr/local/go/bin
 
 # available CLIENT
 available() {
   case $1 in
     psql) command -v psql ;;
-    psycopg) command -v psql && python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' ;;
+    node) command -v npm ;;
+    psycopg | python) command -v psql && python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' ;;
     jdbc) command -v javac && command -v mvn ;;
     pgx) command -v go ;;
   esac >/dev/null 2>&1 && return
-  "$HERE/../../.ci/skip" "cannot test $1: the clients need PostgreSQL, Python 3.11 with venv, a JDK with Maven, and Go" || exit 1
+  "$HERE/../../.ci/skip" "cannot test $1: the clients need PostgreSQL, Python 3.11 with venv, a JDK with Maven, Node and Go" || exit 1
   return 1
 }
 
@@ -33,6 +39,8 @@ install() {
   case $1 in
     psql) return ;;
     psycopg) key=$PSYCOPG ;;
+    python) key=$(cksum <<<"${LIBRARIES[*]}") ;;
+    node) key=$(cksum <<<"${NODE[*]}") ;;
     jdbc) key=$JDBC-$(cksum <"$CHECKS/JdbcChecks.java") ;;
     pgx) key=$(cat "$CHECKS"/pgx/* | cksum) ;;
   esac
@@ -47,6 +55,10 @@ build() {
     psycopg)
       python3 -m venv --clear "$DIST"
       "$DIST/bin/pip" install --quiet --disable-pip-version-check "psycopg[binary]==$PSYCOPG" ;;
+    python)
+      python3 -m venv --clear "$DIST"
+      "$DIST/bin/pip" install --quiet --disable-pip-version-check --no-compile "${LIBRARIES[@]}" ;;
+    node) npm install --silent --ignore-scripts --no-audit --prefix "$DIST" "${NODE[@]}" ;;
     jdbc)
       (cd "$DIST" && mvn -B -q -ntp dependency:copy "-Dartifact=org.postgresql:postgresql:$JDBC" -DoutputDirectory=.)
       javac -Xlint:all -Werror -d "$DIST" "$CHECKS/JdbcChecks.java" ;;
@@ -57,16 +69,20 @@ build() {
 }
 
 case ${1:-} in
-  psql | psycopg | jdbc | pgx)
+  libraries) exec "$0" python "$CHECKS/library_checks.py" "${@:2}" ;;
+  flight) exec "$0" python "$CHECKS/flight_checks.py" "${@:2}" ;;
+  psql | psycopg | jdbc | pgx | python | node)
     available "$1" || exit 77
     install "$1" ;;&
   psql) exec psql -X "${@:2}" ;;
   psycopg) exec "$DIST/bin/python" -B "$CHECKS/psycopg_checks.py" "${@:2}" ;;
   jdbc) exec java -XX:TieredStopAtLevel=1 -Duser.timezone=GMT+05:30 -cp "$DIST:$DIST/*" JdbcChecks "$2" ;;
+  python) exec "$DIST/bin/python" "${@:2}" ;;
+  node) NODE_PATH=$DIST/node_modules exec node "$CHECKS/node_checks.cjs" "$2" >&2 ;;
   pgx) exec "$DIST/checks" "$2" ;;
-  install) for client in psql psycopg jdbc pgx; do if available $client; then install $client; fi; done ;;
+  install) for client in psql psycopg jdbc pgx python node; do if available $client; then install $client; fi; done ;;
   lint)
     "$HERE/lake-tools.sh" python -m ruff check --quiet --no-cache "$CHECKS" || [ $? = 77 ]
     if available pgx; then diff "$CHECKS/pgx/main.go" <(gofmt "$CHECKS/pgx/main.go"); fi ;;
-  *) die "usage: ${0##*/} install|lint|psql ARGUMENT…|psycopg URL|jdbc URL|pgx URL" ;;
+  *) die "usage: ${0##*/} install|lint|psql|python ARGUMENT…|CLIENT URL" ;;
 esac

@@ -117,6 +117,7 @@ pub const ALL: &[Scenario] = &[
     Scenario { limit: secs(900), ..alone!(failover::rescales_keep_the_pods) },
     Scenario { limit: secs(1200), ..alone!(failover::copies_outlive_a_lost_and_a_drained_node) },
     alone!(serving::clients_follow_a_failover),
+    alone!(serving::readers_answer_through_changes),
     alone!(failover::isolated_worker_fails_over),
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_volumes) },
     Scenario { limit: secs(1200), ..alone!(state::every_change_with_s3) },

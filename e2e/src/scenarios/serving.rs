@@ -1,6 +1,6 @@
 //! The example with `spec.serving`, through real curl and psql.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -28,7 +28,8 @@ struct Client<'a> {
 impl Client<'_> {
     /// This machine has no route to Services, so it connects to the Service's only endpoint.
     async fn address(&self) -> Result<String> {
-        let slices = self.ns.list("discovery.k8s.io/v1", "EndpointSlice", "kubernetes.io/service-name=shop-sql").await?;
+        let selector = format!("kubernetes.io/service-name={}", self.host.split('.').next().unwrap_or_default());
+        let slices = self.ns.list("discovery.k8s.io/v1", "EndpointSlice", &selector).await?;
         let endpoints: Vec<&Value> = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten().collect();
         ensure!(endpoints.len() == 1, "the Service's endpoints are {endpoints:?}");
         Ok(endpoints[0]["addresses"][0].as_str().context("the endpoint has no address")?.to_owned())
@@ -43,11 +44,17 @@ impl Client<'_> {
     }
 
     async fn psql(&self, sql: &str) -> Result<String> {
+        let mut command = self.psql_command().await?;
+        command.args(["-c", sql]);
+        tokio::task::spawn_blocking(move || output(&mut command)).await?
+    }
+
+    async fn psql_command(&self) -> Result<Command> {
         let mut command = Command::new("psql");
         let server = format!("host={} hostaddr={} port=5432 connect_timeout=10", self.host, self.address().await?);
-        command.args(["-XAtwc", sql, &format!("{server} user=shop dbname=shop sslmode=verify-full")]);
+        command.args(["-XAtw", &format!("{server} user=shop dbname=shop sslmode=verify-full")]);
         command.env("PGSSLROOTCERT", &self.ca).env("PGPASSWORD", self.password);
-        tokio::task::spawn_blocking(move || output(&mut command)).await?
+        Ok(command)
     }
 
     /// Sends the `nth` order, and waits until the totals have exactly that many.
@@ -152,6 +159,34 @@ pub async fn serving(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+    job.delete().await?;
+    job.gone(secs(90)).await
+}
+
+/// One connection to a reader queries without a pause while the job is edited, rescaled and loses a worker.
+pub async fn readers_answer_through_changes(ns: Namespace) -> Result<()> {
+    let (job, mut client) = start(&ns).await?;
+    job.patch(json!({"serving": {"replicas": 1, "resources": {"memory": "256Mi"}}})).await?;
+    client.host = until("the reader is ready", secs(120), async || {
+        let status = job.get().await?["status"]["serving"].take();
+        ensure!(status["readyReaders"] == 1, "status.serving is {status}");
+        Ok(status["readerHost"].as_str().context("no readerHost")?.to_owned())
+    })
+    .await?;
+    client.order(2).await?;
+    // It ends with its first error.
+    let mut busy = client.psql_command().await?.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+    busy.stdin.take().context("no stdin")?.write_all(b"SELECT total FROM totals WHERE customer = 'ann' \\watch 0.05\n")?;
+
+    let sql = job.get().await?["spec"]["sql"]["inline"].as_str().context("no SQL")?.to_owned();
+    job.patch(json!({"replicas": 2, "sql": {"inline": sql + "CREATE INDEX by_total ON totals (total);"}})).await?;
+    job.ready_within("Running", secs(180)).await?;
+    client.order(3).await?;
+    ensure!(client.psql("SHOW INDEXES").await?.contains("by_total"), "the reader lacks the new index");
+    ns.cluster().kill_in_pod(&job.incarnation().await?.0, "tiderace")?;
+    client.order(4).await?;
+    ensure!(busy.try_wait()?.is_none(), "a query has failed");
+    busy.kill().and_then(|()| busy.wait())?;
     job.delete().await?;
     job.gone(secs(90)).await
 }

@@ -139,3 +139,27 @@ async fn a_job_with_modules_is_checked_by_a_pod_that_mounts_them() {
     let last = |list: &Value| list.as_array().unwrap().last().unwrap().clone();
     assert_eq!((&last(&pod["volumes"]), &last(&pod["containers"][0]["volumeMounts"])), (&volumes[0], &mounts[0]));
 }
+
+#[tokio::test]
+async fn readers_come_and_go_without_the_workers_and_outlast_an_edit() {
+    let mut world = serving_world().await;
+    let server = world.server.clone();
+    let kinds = ["statefulsets.apps", "services", "networkpolicies.networking", "poddisruptionbudgets.policy"];
+    let (readers, worker) = (|| kinds.map(|kind| server.get(kind, "orders-read")), server.get("pods", "orders-0").unwrap());
+    world.change(json!({"serving": {"replicas": 2, "resources": {"memory": "2Gi"}}}));
+    world.passes(4).await;
+    let [set, ..] = readers().map(Option::unwrap);
+    let pod = &set["spec"]["template"]["spec"];
+    assert_eq!((&set["spec"]["replicas"], &pod["containers"][0]["resources"]["limits"]["memory"]), (&json!(2), &json!("2Gi")));
+    assert!(!pod.to_string().contains("worker-tls") && mounted(&server, "roles.json").contains("tiderace.reader"));
+    assert_eq!(server.get("pods", "orders-0").unwrap()["metadata"]["uid"], worker["metadata"]["uid"]);
+
+    world.change(json!({"config": {"checkpoint.interval": "7 s"}}));
+    world.passes(10).await;
+    assert_eq!(server.get(kinds[0], "orders-read").unwrap()["spec"], set["spec"]);
+
+    world.change(json!({"serving": {"replicas": 0}}));
+    world.passes(6).await;
+    assert!(readers().iter().all(Option::is_none) && !mounted(&server, "roles.json").contains("tiderace.reader"));
+    assert!(server.get(JOBS, "orders").unwrap()["status"]["serving"]["readerHost"].is_null());
+}

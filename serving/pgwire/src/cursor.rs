@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use arrow::array::RecordBatch;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use tiderace_views::Rows;
 use tokio::time::Instant;
 
@@ -22,6 +22,8 @@ pub(crate) struct Cursor {
 
 enum Input {
     Query(Lease<Batches>),
+    /// A result that pins no version.
+    Complete(Batches),
     Subscription(Batches),
 }
 
@@ -36,8 +38,18 @@ struct Batches {
 }
 
 impl Cursor {
-    pub fn query(columns: Columns, rows: Rows, deadline: Instant) -> Self {
-        Self { columns, input: Input::Query(Lease::new(Batches::new(rows), deadline)) }
+    pub fn query(columns: Columns, mut rows: Rows, deadline: Instant) -> Self {
+        // Most lookups end with their first batch, and the timer of a lease would cost as much as they do.
+        let mut ready = Vec::new();
+        while ready.len() < 2
+            && let Some(next) = rows.next().now_or_never()
+        {
+            let Some(batch) = next else {
+                return Self { columns, input: Input::Complete(Batches::new(stream::iter(ready).boxed())) };
+            };
+            ready.push(batch);
+        }
+        Self { columns, input: Input::Query(Lease::new(Batches::new(stream::iter(ready).chain(rows).boxed()), deadline)) }
     }
 
     pub fn subscription(columns: Columns, rows: Rows) -> Self {
@@ -50,18 +62,22 @@ impl Cursor {
 
     /// For `FETCH 0`: makes the current row the next one too, and returns how many rows that is. A subscription repeats no change.
     pub fn repeat_row(&mut self) -> Result<usize> {
-        let Input::Query(lease) = &mut self.input else { return Ok(0) };
-        lease.with(|batches| {
+        let repeat = |batches: &mut Batches| {
             batches.repeated = batches.last.as_ref().map(|last| last.slice(last.num_rows() - 1, 1));
             usize::from(batches.repeated.is_some())
-        })
+        };
+        match &mut self.input {
+            Input::Query(lease) => lease.with(repeat),
+            Input::Complete(batches) => Ok(repeat(batches)),
+            Input::Subscription(_) => Ok(0),
+        }
     }
 
     /// From one to `rows_max` rows, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {
         poll_fn(|context| match &mut self.input {
             Input::Query(lease) => lease.with(|batches| batches.poll(context, rows_max))?,
-            Input::Subscription(batches) => batches.poll(context, rows_max),
+            Input::Complete(batches) | Input::Subscription(batches) => batches.poll(context, rows_max),
         })
         .await
     }

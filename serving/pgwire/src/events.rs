@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -20,7 +19,7 @@ use tiderace_connect::format::cells::write_json_string;
 use tiderace_connect::format::{JsonOptions, RecordWriter};
 use tiderace_views::Change;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, interval_at};
 
 use crate::error::{Error, Result};
 use crate::limits::WRITE_TIMEOUT;
@@ -103,38 +102,44 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
 }
 
 async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::Sender<String>) -> Result<()> {
-    send(sender, format!("event: start\ndata: {{\"snapshot\":{has_snapshot}}}\n\n")).await?;
+    let (mut chunk, mut writer) = (format!("event: start\ndata: {{\"snapshot\":{has_snapshot}}}\n\n"), None);
+    let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
+    send(sender, std::mem::take(&mut chunk)).await?;
     loop {
-        let Ok(change) = timeout(HEARTBEAT, subscription.next()).await else {
-            send(sender, ":\n\n".to_owned()).await?;
-            continue;
+        let change = tokio::select! {
+            biased;
+            change = subscription.next() => change?,
+            _ = heartbeat.tick() => {
+                send(sender, ":\n\n".to_owned()).await?;
+                continue;
+            }
         };
-        match change? {
-            Some(Change::Rows { time, rows, diffs }) => send_rows(sender, time, &rows, &diffs).await?,
+        match change {
+            // A progress always follows, and shares a packet with the last rows.
+            Some(Change::Rows { time, rows, diffs }) => {
+                let rows = with_interval_texts(&rows).map_err(Diagnostic::internal)?;
+                let known = writer.take().map_or_else(|| RecordWriter::new(rows.schema_ref(), JsonOptions::default()), Ok)?;
+                let (cells, mut object) = (known.cells(&rows)?, String::new());
+                for (row, diff) in diffs.iter().enumerate() {
+                    object.clear();
+                    known.write(&cells, row, &mut object);
+                    let _infallible = write!(chunk, "event: change\ndata: {{\"time\":{time},\"diff\":{diff},\"row\":");
+                    // A JSON column may have line breaks between its tokens, which would end the event.
+                    chunk.extend(object.split('\n').flat_map(|line| line.split('\r')).chain(["}\n\n"]));
+                    if chunk.len() >= CHUNK_BYTES {
+                        send(sender, std::mem::take(&mut chunk)).await?;
+                    }
+                }
+                writer = Some(known);
+            }
             Some(Change::Progress { time, token }) => {
                 let id = token.map(|token| format!("id: {token}\n")).unwrap_or_default();
-                send(sender, format!("event: progress\n{id}data: {{\"time\":{time}}}\n\n")).await?;
+                let _infallible = write!(chunk, "event: progress\n{id}data: {{\"time\":{time}}}\n\n");
+                send(sender, std::mem::take(&mut chunk)).await?;
             }
             None => return Ok(()),
         }
     }
-}
-
-async fn send_rows(sender: &mpsc::Sender<String>, time: u64, rows: &RecordBatch, diffs: &[i64]) -> Result<()> {
-    let rows = with_interval_texts(rows).map_err(Diagnostic::internal)?;
-    let writer = RecordWriter::new(rows.schema_ref(), JsonOptions::default())?;
-    let (cells, mut chunk, mut object) = (writer.cells(&rows)?, String::new(), String::new());
-    for (row, diff) in diffs.iter().enumerate() {
-        object.clear();
-        writer.write(&cells, row, &mut object);
-        let _infallible = write!(chunk, "event: change\ndata: {{\"time\":{time},\"diff\":{diff},\"row\":");
-        // A JSON column may have line breaks between its tokens, which would end the event.
-        chunk.extend(object.split(['\n', '\r']).chain(["}\n\n"]));
-        if chunk.len() >= CHUNK_BYTES || row + 1 == diffs.len() {
-            send(sender, std::mem::take(&mut chunk)).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn send(sender: &mpsc::Sender<String>, chunk: String) -> Result<()> {

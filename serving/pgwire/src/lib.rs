@@ -1,12 +1,12 @@
 //! The PostgreSQL protocol for the views of a running job.
 //!
 //! ```text
-//! socket ─ wire ─ login ─ session ─┐           ┌─ sql: commands, rewrites
+//! socket ─ wire ─ login ─ session ─┐           ┌─ sql: commands; dialect: rewrites, functions
 //!      server-sent events: events ─┼─ reader ──┼─ catalog: pg_catalog, information_schema, SHOW
 //!          the console: text_rows ─┘           └─ tiderace-views ─▶ cursor ─▶ values
 //! ```
 //!
-//! It holds no rows and plans no queries, which `tiderace-views` does, and it cannot change the job.
+//! It holds no rows and plans no queries of views, which `tiderace-views` does, and it cannot change the job.
 //! `docs/design/pgwire.md` gives the reasons for its design.
 
 #![forbid(unsafe_code)]
@@ -14,6 +14,7 @@
 mod catalog;
 mod client;
 mod cursor;
+mod dialect;
 mod error;
 mod events;
 mod job;

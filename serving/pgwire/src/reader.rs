@@ -7,12 +7,14 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Fields, Schema};
 use datafusion::common::ScalarValue;
 use futures::{StreamExt, stream};
+use pgwire::api::Type;
 use tiderace_base::error::{Code, Diagnostic};
 use tiderace_base::time::Zone;
 use tiderace_views::{Snapshot, Statement};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::catalog::interpreter::{Assignment, Interpreted, is_about_catalog};
 use crate::catalog::scope::QueryScope;
 use crate::catalog::{Catalog, show};
 use crate::cursor::Cursor;
@@ -24,6 +26,7 @@ use crate::sql::command::{Query, Source, Subscribe};
 use crate::subscribe::{self, Changes};
 use crate::values::parameters::needs_more_digits;
 use crate::values::rows::{Column, Columns};
+use crate::values::types;
 
 /// An estimate of a plan's size per byte of its SQL and per column.
 const PLAN_BYTES_PER_ITEM: usize = 128;
@@ -36,6 +39,8 @@ pub(crate) struct Reader {
     pinned: Option<(Lease<Snapshot>, Instant)>,
     /// Whether the transaction has read a view.
     pub has_read: bool,
+    /// What the last statement has asked of `set_config`.
+    pub assignments: Vec<Assignment>,
 }
 
 /// What a statement takes and returns.
@@ -43,6 +48,8 @@ pub(crate) struct Reader {
 pub(crate) struct Description {
     pub columns: Columns,
     pub parameters: Vec<DataType>,
+    /// The types of the parameters, if it is a query of the catalog alone.
+    pub interpreted: Option<Vec<Type>>,
     fields: Fields,
     run: Weak<Run>,
     plan: Option<(Plan, OwnedSemaphorePermit)>,
@@ -67,7 +74,7 @@ struct Plan {
 
 impl Reader {
     pub fn new(catalog: Catalog, plan_bytes: Arc<Semaphore>, runs: watch::Receiver<Option<Arc<Run>>>) -> Self {
-        Self { catalog, plan_bytes, runs, pinned: None, has_read: false }
+        Self { catalog, plan_bytes, runs, pinned: None, has_read: false, assignments: Vec::new() }
     }
 
     /// Moves on to the views that have replaced its own, unless a transaction needs these. Returns whether it did.
@@ -79,7 +86,12 @@ impl Reader {
 
     pub async fn describe(&self, source: &Source, declared: &[Option<DataType>]) -> Result<Description> {
         let schema = match source {
-            Source::Query(query) => return self.describe_query(query, declared).await,
+            Source::Query(query) => {
+                return match self.describe_interpreted(query, declared).await {
+                    Ok(description) => Ok(description),
+                    Err(reason) => self.describe_query(query, declared).await.map_err(|error| clearer(reason, error)),
+                };
+            }
             Source::Subscribe(request) => subscribe::schema(&self.catalog.view(&request.view)?.schema, request.has_progress),
             Source::Show(name) => show::show(&self.catalog, name)?.schema(),
             Source::Columns(name) => show::columns(&self.catalog, name)?.schema(),
@@ -103,7 +115,7 @@ impl Reader {
     /// Describes a prepared statement again if the views were replaced.
     pub async fn renew(&mut self, source: &Source, description: &mut Description) -> Result<()> {
         self.settle(source).await?;
-        if !self.is_current(description) {
+        if !self.is_current(description) && description.interpreted.is_none() {
             let renewed = self.describe(source, &Vec::from_iter(description.parameters.iter().cloned().map(Some))).await?;
             if renewed.fields != description.fields {
                 // Drivers know this message, and prepare the statement again.
@@ -118,7 +130,7 @@ impl Reader {
     /// Moves to the current views, and waits until they include the session's writes.
     pub async fn settle(&mut self, source: &Source) -> Result<()> {
         self.follow_replacement();
-        let reads_table = matches!(source, Source::Query(query) if query.has_from);
+        let reads_table = matches!(source, Source::Query(query) if query.words.iter().any(|word| word == "from"));
         while reads_table && self.pinned.is_none() && !self.catalog.settings.writes().is_empty() {
             let run = self.catalog.run.clone();
             tokio::select! {
@@ -144,13 +156,59 @@ impl Reader {
         Ok(timeout(WRITE_WAIT, views.snapshot_after(settings.read(), &settings.writes())).await.map_err(late)??)
     }
 
+    /// Fails, perhaps with a reason, if the query is for the planner.
+    async fn describe_interpreted(
+        &self,
+        query: &Query,
+        declared: &[Option<DataType>],
+    ) -> std::result::Result<Description, Option<Diagnostic>> {
+        if query.explain.is_some() || !query.words.iter().any(|word| is_about_catalog(word)) {
+            return Err(None);
+        }
+        let (sql, declared) = (query.sql.clone(), declared.to_vec());
+        let bind = move || Ok(Interpreted::bind(&sql, &declared).map(|bound| (bound.schema(), bound.parameters()))?);
+        let (schema, pg_types) = self.catalog.run.views.run_blocking(bind).await?;
+        let (columns, parameters, run) =
+            (Column::all(&schema), pg_types.iter().map(types::storage).collect(), Arc::downgrade(&self.catalog.run));
+        let fits = columns.len() <= COLUMNS_MAX;
+        fits.then_some(Description { columns, parameters, interpreted: Some(pg_types), fields: schema.fields, run, plan: None })
+            .ok_or(None)
+    }
+
+    async fn interpret(&mut self, query: &Query, description: &Description, values: Vec<ScalarValue>) -> Result<Cursor> {
+        // A text may stand for a name, such as that of a `regclass`.
+        let declared =
+            Vec::from_iter(description.parameters.iter().map(|known| Some(known.clone()).filter(|known| !known.is_string())));
+        let (sql, catalog) = (query.sql.clone(), self.catalog.clone());
+        let run = move || Ok(Interpreted::bind(&sql, &declared).and_then(|bound| bound.run(&catalog, &values)));
+        let (rows, assignments) = self.catalog.run.views.run_blocking(run).await??;
+        self.assignments = assignments;
+        Ok(Cursor::query(description.columns.clone(), stream::iter([Ok(rows)]).boxed(), self.deadline()))
+    }
+
+    async fn open_query(&mut self, query: &Query, prepared: Prepared<'_>) -> Result<Cursor> {
+        let reason = match prepared {
+            Some((description, values)) if description.interpreted.is_some() => {
+                return self.interpret(query, description, values).await;
+            }
+            Some(_) => None,
+            None => match self.describe_interpreted(query, &[]).await {
+                Ok(description) => return self.interpret(query, &description, Vec::new()).await,
+                Err(reason) => reason,
+            },
+        };
+        let described = prepared.as_ref().map(|(description, _)| description.columns.clone());
+        let (statement, values) = self.bind(query, prepared).await.map_err(|error| clearer(reason, error))?;
+        self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await
+    }
+
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
         let plan = self.plan(query, &self.infer_arrays(query, declared).await?).await?;
         let (columns, parameters) = (columns(&plan.statement), plan.statement.parameters().to_vec());
         let bytes = (query.sql.len() + columns.len()) * PLAN_BYTES_PER_ITEM;
         let permit = plan.reusable_in.and_then(|_| self.plan_bytes.clone().try_acquire_many_owned(bytes as u32).ok());
         let (fields, run) = (plan.statement.schema().fields().clone(), Arc::downgrade(&self.catalog.run));
-        Ok(Description { columns, parameters, fields, run, plan: permit.map(|permit| (plan, permit)) })
+        Ok(Description { columns, parameters, fields, run, interpreted: None, plan: permit.map(|permit| (plan, permit)) })
     }
 
     /// Adds the types of the parameters of `ANY` and `ALL`, which the planner doesn't infer.
@@ -161,7 +219,7 @@ impl Reader {
         let Some((sql, arrays)) = variant else { return Ok(declared.to_vec()) };
         let scalars: Vec<_> =
             (0..declared.len()).map(|index| declared_type(index).filter(|_| !arrays.contains(&index))).collect();
-        let plan = self.plan(&Query { sql: sql.clone(), calls: query.calls.clone(), ..Query::default() }, &scalars).await?;
+        let plan = self.plan(&Query { sql: sql.clone(), ..Query::default() }, &scalars).await?;
         let types = plan.statement.parameters().iter().cloned().enumerate().map(|(index, inferred)| {
             declared_type(index).or(Some(if arrays.contains(&index) { DataType::new_list(inferred, true) } else { inferred }))
         });
@@ -173,11 +231,7 @@ impl Reader {
             return Err(run_ended());
         }
         match source {
-            Source::Query(query) => {
-                let described = prepared.as_ref().map(|(description, _)| description.columns.clone());
-                let (statement, values) = self.bind(query, prepared).await?;
-                self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await
-            }
+            Source::Query(query) => self.open_query(query, prepared).await,
             Source::Subscribe(_) if self.pinned.is_some() => {
                 Err(Error::unsupported("SUBSCRIBE after a query in a REPEATABLE READ transaction")
                     .hint("it would not start at the transaction's snapshot; SUBSCRIBE sends a snapshot of its own"))
@@ -231,7 +285,7 @@ impl Reader {
     }
 
     async fn plan(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Plan> {
-        let scope = Arc::new(QueryScope::new(self.catalog.clone(), &query.calls));
+        let scope = Arc::new(QueryScope::new(self.catalog.clone()));
         let planned = self.catalog.run.views.prepare(&query.sql, declared, scope.clone()).await;
         let statement = planned.map_err(|error| locate(error, query))?;
         if statement.schema().fields().len() > COLUMNS_MAX {
@@ -270,6 +324,13 @@ impl Reader {
 fn columns(statement: &Statement) -> Columns {
     let fields = statement.schema().fields().iter().zip(statement.postgres_names());
     fields.map(|(field, name)| Column::new(name.as_ref().unwrap_or(field.name()), field)).collect()
+}
+
+/// Of two refusals, the interpreter's is about a query of the catalog unless it has met a view, or has not parsed it.
+fn clearer(interpreters: Option<Diagnostic>, planners: Error) -> Error {
+    interpreters
+        .filter(|own| ![Code::UnknownView, Code::Syntax, planners.diagnostic.code].contains(&own.code))
+        .map_or(planners, Error::from)
 }
 
 fn locate(error: Diagnostic, query: &Query) -> Error {

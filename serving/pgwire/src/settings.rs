@@ -39,6 +39,8 @@ enum Values {
     WriteTokens,
 }
 
+const SWITCH: Values = Values::OneOf(&["on", "off", "true", "false"]);
+
 /// Name, default and allowed values.
 const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("application_name", "", Values::Any),
@@ -47,10 +49,12 @@ const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("client_min_messages", "notice", Values::OneOf(&["debug", "log", "notice", "warning", "error"])),
     ("DateStyle", "ISO, MDY", Values::Fixed(&["iso", "iso,mdy"])),
     ("default_transaction_isolation", "read committed", Values::OneOf(ISOLATION_LEVELS)),
-    ("default_transaction_read_only", "on", Values::Fixed(&["true"])),
+    ("default_transaction_read_only", "on", SWITCH),
     // In PostgreSQL each of these gives the shortest exact text.
     ("extra_float_digits", "1", Values::OneOf(&["1", "2", "3"])),
-    ("idle_in_transaction_session_timeout", "0", Values::Fixed(&[])),
+    // An idle transaction holds nothing beyond tiderace.snapshot_timeout.
+    ("idle_in_transaction_session_timeout", "0", Values::Any),
+    ("idle_session_timeout", "0", Values::Fixed(&[])),
     ("integer_datetimes", "on", Values::Fixed(&[])),
     ("IntervalStyle", "postgres", Values::Fixed(&[])),
     // Nothing waits for a lock.
@@ -68,7 +72,26 @@ const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("tiderace.snapshot_timeout", "60s", Values::Timeout(SNAPSHOT_TIMEOUT)),
     ("TimeZone", "UTC", Values::Zone),
     (ISOLATION, "read committed", Values::OneOf(ISOLATION_LEVELS)),
-    ("transaction_read_only", "on", Values::Fixed(&["true"])),
+    ("transaction_read_only", "on", SWITCH),
+    ("is_superuser", "off", Values::Fixed(&[])),
+    ("in_hot_standby", "off", Values::Fixed(&[])),
+    ("lc_collate", "C", Values::Fixed(&[])),
+    ("lc_ctype", "C", Values::Fixed(&[])),
+    ("block_size", "8192", Values::Fixed(&[])),
+    // These tune what doesn't exist here.
+    ("check_function_bodies", "on", SWITCH),
+    ("default_transaction_deferrable", "off", SWITCH),
+    ("enable_seqscan", "on", SWITCH),
+    ("escape_string_warning", "on", SWITCH),
+    ("jit", "off", SWITCH),
+    ("lc_messages", "C", Values::Any),
+    ("max_parallel_workers_per_gather", "0", Values::Any),
+    ("plan_cache_mode", "auto", Values::Any),
+    ("random_page_cost", "4", Values::Any),
+    ("row_security", "on", SWITCH),
+    ("synchronize_seqscans", "on", SWITCH),
+    ("synchronous_commit", "on", Values::Any),
+    ("work_mem", "4MB", Values::Any),
 ];
 
 #[derive(Clone, Debug)]
@@ -170,6 +193,8 @@ impl Values {
             Self::WriteTokens => Err("the header Tiderace-Token of a webhook's response, or several with commas".to_owned()),
             Self::Zone => Ok(zone_name(parse_zone(value).ok_or("a name such as 'UTC' or 'Europe/Berlin'")?)),
             Self::SearchPath if value.split([',', ' ', '"']).any(|schema| schema == "public") => Ok(default.to_owned()),
+            // Such a client writes the schema of each view.
+            Self::SearchPath if matches!(value, "" | "pg_catalog") => Ok(value.to_owned()),
             Self::SearchPath => Err("'public', the schema of all views".to_owned()),
         }
     }

@@ -50,6 +50,7 @@ const ROWS: &str = "lookup.partial-cache.max-rows";
 const AFTER_WRITE: &str = "lookup.partial-cache.expire-after-write";
 const AFTER_ACCESS: &str = "lookup.partial-cache.expire-after-access";
 const MISSING: &str = "lookup.partial-cache.cache-missing-key";
+const DISK_SIZE: &str = "lookup.partial-cache.disk-size";
 const STRATEGY: &str = "lookup.full-cache.reload-strategy";
 const RELOAD: &str = "lookup.full-cache.periodic-reload.interval";
 const OLD_ROWS: &str = "lookup.cache.max-rows";
@@ -70,6 +71,8 @@ pub const LOOKUP_OPTIONS: &[OptionSpec] = &[
     OptionSpec::new(AFTER_WRITE, OptionType::Duration).doc("Cached results expire this long after they were loaded."),
     OptionSpec::new(AFTER_ACCESS, OptionType::Duration).doc("Cached results expire this long after their last use."),
     OptionSpec::new(MISSING, OptionType::Bool).default("true").doc("Whether to cache that a key has no rows."),
+    OptionSpec::new(DISK_SIZE, OptionType::Bytes)
+        .doc("Disk space in `$TMPDIR` for the results that leave each core's memory. Default: none."),
     OptionSpec::new(STRATEGY, OptionType::Choice(STRATEGIES)).default("PERIODIC").doc("When to reload a `FULL` cache."),
     OptionSpec::new(RELOAD, OptionType::Duration).doc(
         "Reload interval of a `FULL` cache; files are reloaded only if they changed. Default: 1 s for files, otherwise never.",
@@ -87,6 +90,8 @@ pub struct LookupOptions {
     pub cache: Caching,
     /// The memory of the cache, over all cores.
     pub bytes_max: usize,
+    /// The disk space of each core's partial cache.
+    pub disk_bytes_max: u64,
     /// How many times a failed request is retried.
     pub retries_max: u64,
 }
@@ -160,6 +165,12 @@ impl LookupOptions {
         if bytes.is_some_and(|bytes| bytes > 2 << 30) {
             return Err(options.invalid(CACHE_SIZE, "must be at most 2 GiB"));
         }
-        Ok(Self { cache, bytes_max: bytes.unwrap_or(256 << 20) as usize, retries_max: options.integer(RETRIES)?.unwrap_or(10) })
+        let disk_bytes_max = if matches!(cache, Caching::Partial(_)) { options.bytes(DISK_SIZE)?.unwrap_or(0) } else { 0 };
+        Ok(Self {
+            cache,
+            disk_bytes_max,
+            bytes_max: bytes.unwrap_or(256 << 20) as usize,
+            retries_max: options.integer(RETRIES)?.unwrap_or(10),
+        })
     }
 }

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use hashbrown::HashMap;
 use tiderace_storage::Shard;
 
+use super::disk_cache::DiskCache;
 use crate::connect::lookup::{CacheLimits, Caching, LookupOptions};
+use crate::error::{Code, Diagnostic, Result};
 use crate::state::Rows;
 
 /// Approximate overhead per answer and per row.
@@ -31,6 +33,7 @@ pub(super) struct Cache {
     order: VecDeque<Arc<[u8]>>,
     rows: usize,
     bytes: usize,
+    disk: Option<DiskCache>,
 }
 
 /// An entry's size in rows and bytes.
@@ -39,11 +42,17 @@ fn size(key: &[u8], rows: &Rows) -> (usize, usize) {
 }
 
 impl Cache {
-    fn new(limits: CacheLimits, bytes_max: usize) -> Self {
-        Self { limits, bytes_max, answers: HashMap::new(), order: VecDeque::new(), rows: 0, bytes: 0 }
+    fn new(limits: CacheLimits, disk: Option<DiskCache>) -> Self {
+        Self { limits, disk, bytes_max: 0, answers: HashMap::new(), order: VecDeque::new(), rows: 0, bytes: 0 }
     }
 
     pub(super) fn get(&mut self, key: &[u8], now: Instant) -> Option<&Rows> {
+        if let Some((rows, [written, used])) =
+            self.disk.as_mut().filter(|_| !self.answers.contains_key(key)).and_then(|disk| disk.take(key))
+        {
+            self.trim();
+            self.insert(key, Answer { rows, written, used, is_spared: false });
+        }
         let answer = self.answers.get_mut(key)?;
         let is_over = |since: Instant, limit: Option<Duration>| limit.is_some_and(|limit| now - since >= limit);
         if is_over(answer.written, self.limits.after_write) || is_over(answer.used, self.limits.after_access) {
@@ -59,25 +68,38 @@ impl Cache {
         if (rows.is_empty() && !self.limits.keeps_missing) || count > self.limits.rows_max || bytes > self.bytes_max {
             return;
         }
-        (self.rows, self.bytes) = (self.rows + count, self.bytes + bytes);
-        let shared: Arc<[u8]> = key.into();
-        match self.answers.insert(shared.clone(), Answer { rows, written: now, used: now, is_spared: false }) {
-            Some(expired) => self.release(key, &expired),
-            None => self.order.push_back(shared),
-        }
+        self.insert(key, Answer { rows, written: now, used: now, is_spared: false });
         self.trim();
     }
 
+    fn insert(&mut self, key: &[u8], answer: Answer) {
+        let (count, bytes) = size(key, &answer.rows);
+        (self.rows, self.bytes) = (self.rows + count, self.bytes + bytes);
+        let shared: Arc<[u8]> = key.into();
+        match self.answers.insert(shared.clone(), answer) {
+            Some(expired) => self.release(key, &expired),
+            None => self.order.push_back(shared),
+        }
+    }
+
     fn trim(&mut self) {
-        while (self.rows > self.limits.rows_max || self.bytes > self.bytes_max)
+        while (self.rows > self.limits.rows_max || self.bytes + self.trim_disk() > self.bytes_max)
             && let Some(oldest) = self.order.pop_front()
         {
             if self.answers.get_mut(&oldest).is_some_and(|answer| std::mem::take(&mut answer.is_spared)) {
                 self.order.push_back(oldest);
             } else if let Some(answer) = self.answers.remove(&oldest) {
+                self.disk.iter_mut().for_each(|disk| disk.put(&oldest, &answer.rows, [answer.written, answer.used]));
                 self.release(&oldest, &answer);
             }
         }
+    }
+
+    /// Returns the memory that the answers on disk still take.
+    fn trim_disk(&mut self) -> usize {
+        let Some(disk) = &mut self.disk else { return 0 };
+        disk.trim(self.bytes_max / 4 * 3);
+        disk.memory_bytes()
     }
 
     fn release(&mut self, key: &[u8], answer: &Answer) {
@@ -94,13 +116,17 @@ pub(super) struct SharedCache {
 }
 
 impl SharedCache {
-    pub(super) fn of(options: LookupOptions) -> Option<Arc<Self>> {
-        let Caching::Partial(limits) = options.cache else { return None };
-        Some(Arc::new(Self {
-            cache: Mutex::new(Cache::new(limits, 0)),
+    pub(super) fn of(options: LookupOptions) -> Result<Option<Arc<Self>>> {
+        let Caching::Partial(limits) = options.cache else { return Ok(None) };
+        let disk = (options.disk_bytes_max > 0).then(|| DiskCache::new(options.disk_bytes_max)).transpose().map_err(|error| {
+            Diagnostic::new(Code::WorkDirectory, format!("cannot create the file of a lookup cache: {error}"))
+                .hint("set TMPDIR to a writable directory")
+        })?;
+        Ok(Some(Arc::new(Self {
+            cache: Mutex::new(Cache::new(limits, disk)),
             bytes_max: options.bytes_max,
             room_bytes: AtomicUsize::new(0),
-        }))
+        })))
     }
 
     /// Called by the core. Leaves half of the free memory for queues and new state.

@@ -109,7 +109,7 @@ impl DeferredLookup {
         match &plan.access {
             Access::Whole(table) => loader = Some(table.loader(&plan.right, options)?),
             Access::ByKey { table, found, .. } => {
-                let cache = SharedCache::of(options);
+                let cache = SharedCache::of(options)?;
                 for _ in 0..if deferral.is_async { CONNECTIONS } else { 1 } {
                     let lookup_thread = LookupThread::start(table, found, &plan.right, options, cache.clone())?;
                     connections.push(Connection { lookup_thread, asked: VecDeque::new(), unanswered_checks: 0 });

@@ -144,7 +144,7 @@ impl LookupJoin {
         let supplier = match &plan.access {
             Access::Whole(table) => Backend::Loader(table.loader(&plan.right, plan.options)?),
             Access::ByKey { table, found, asked } => Backend::LookupThread(
-                LookupThread::start(table, found, &plan.right, plan.options, SharedCache::of(plan.options))?,
+                LookupThread::start(table, found, &plan.right, plan.options, SharedCache::of(plan.options)?)?,
                 asked.clone(),
             ),
         };

@@ -10,6 +10,7 @@ mod alarm;
 mod backlog;
 mod cache;
 mod deferred;
+mod disk_cache;
 mod index;
 mod join;
 mod loader;

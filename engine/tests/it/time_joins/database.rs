@@ -130,6 +130,12 @@ fn a_cache_keeps_answers_within_its_limits() {
     ] {
         assert_eq!(cached(&format!(", 'lookup.{key}' = '{value}'")).2, misses, "{key} = {value}");
     }
+    let on_disk = |size: &str, more: &str| {
+        cached(&format!(", 'lookup.partial-cache.max-rows' = '1', 'lookup.partial-cache.disk-size' = '{size}' {more}"))
+    };
+    assert_eq!(on_disk("1 MiB", ""), cached(""));
+    assert_eq!(on_disk("1 MiB", ", 'lookup.partial-cache.expire-after-write' = '1 ms'").2, 6);
+    assert!(on_disk("40", "").2 > 3, "the circle is too small for all");
 }
 
 #[test]

@@ -1,101 +1,98 @@
-//! PostgreSQL's functions about the session and the catalog. They work on text, row by row, as their inputs are small.
+//! PostgreSQL's functions about the session and the catalog.
 
-use std::fmt;
-use std::hash::{Hash, Hasher};
-
-use arrow::array::{Array, ArrayRef, AsArray, new_empty_array};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::{DataFusionError, ScalarValue, exec_err};
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
-};
 use pgwire::api::Type;
 
-use super::Catalog;
-use super::relations::{Relation, quote_name};
+use super::objects::Objects;
+use super::relations::{Kind, quote_name};
+use super::value::Value;
 use crate::settings::SERVER_VERSION;
-use crate::sql::parser::parse_name;
 use crate::sql::tokens::{Token, tokenize};
-use crate::values::types::{self, TYPES};
-
-/// Arguments are names and numbers. Without a limit, nested calls of `quote_ident` would double a text again and again.
-const ARGUMENT_BYTES_MAX: usize = 4096;
+use crate::values::types;
 
 /// `None` is NULL.
-#[derive(Clone, Copy)]
-enum Body {
-    Text(fn(&Call<'_>) -> Option<String>),
-    Number(fn(&Call<'_>) -> Option<i64>),
-    Flag(fn(&Call<'_>) -> Option<bool>),
-    List(fn(&Call<'_>) -> Option<Vec<String>>),
-    /// Reads only the type of its argument.
-    TypeName,
-}
+pub(super) type Body = fn(Call<'_>) -> Option<Value>;
 
-fn body(name: &str) -> Option<Body> {
-    Some(match name {
-        "version" => Body::Text(|_| Some(format!("PostgreSQL {SERVER_VERSION}"))),
-        "current_database" => Body::Text(|call| Some(call.catalog.run.name.clone())),
-        "current_schema" => Body::Text(|_| Some("public".to_owned())),
-        "current_schemas" => Body::List(current_schemas),
-        "current_user" | "session_user" | "pg_get_userbyid" => Body::Text(|call| Some(call.catalog.login.role().to_owned())),
-        "current_setting" => Body::Text(|call| Some(call.catalog.settings.find(call.text(0)?).ok()?.1.to_owned())),
-        "pg_backend_pid" => Body::Number(|call| Some(call.catalog.process_id.into())),
-        "pg_advisory_unlock_all" => Body::Text(|_| Some(String::new())),
-        "pg_is_in_recovery" => Body::Flag(|_| Some(false)),
-        "pg_encoding_to_char" => Body::Text(|_| Some("UTF8".to_owned())),
-        "pg_table_is_visible" | "pg_type_is_visible" => Body::Flag(|_| Some(true)),
-        "has_table_privilege" => Body::Flag(|call| Some(call.is_last("select") && call.relation(call.last(1)?).is_some())),
-        "has_schema_privilege" => Body::Flag(|call| Some(call.is_last("usage"))),
-        "has_database_privilege" => Body::Flag(|call| Some(call.is_last("connect"))),
-        "quote_ident" => Body::Text(|call| call.text(0).map(quote_name)),
-        "parse_ident" => Body::List(|call| Some(tokenize(call.text(0)?).ok()?.iter().step_by(2).map(Token::value).collect())),
+/// They describe objects that a job doesn't have.
+const ALWAYS_NULL: &str = "col_description obj_description shobj_description pg_get_expr pg_get_serial_sequence pg_get_triggerdef \
+    pg_get_ruledef pg_get_partkeydef pg_get_partition_constraintdef pg_get_statisticsobjdef pg_get_statisticsobjdef_columns \
+    pg_get_functiondef pg_get_function_result pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_sqlbody \
+    pg_tablespace_location pg_relation_filepath inet_server_addr inet_client_addr";
+
+/// The type of its result, and the function.
+pub(super) fn find(name: &str) -> Option<(Type, Body)> {
+    let (pg_type, body): (Type, Body) = match name {
+        "version" => (Type::TEXT, |_| some(format!("PostgreSQL {SERVER_VERSION}"))),
+        "current_database" | "current_catalog" => (Type::NAME, |call| some(&*call.objects.catalog.run.name)),
+        "current_schema" => (Type::NAME, |_| some("public")),
+        "current_schemas" => (Type::NAME_ARRAY, |call| {
+            Some(Value::list(call.get(0)?.flag()?.then_some("pg_catalog").into_iter().chain(["public"])))
+        }),
+        "current_user" | "current_role" | "session_user" | "pg_get_userbyid" => {
+            (Type::NAME, |call| some(call.objects.catalog.login.role()))
+        }
+        "current_setting" => (Type::TEXT, |call| some(call.objects.catalog.settings.find(call.text(0)?).ok()?.1)),
+        "pg_backend_pid" => (Type::INT4, |call| some(call.objects.catalog.process_id)),
+        "pg_advisory_unlock_all" => (Type::TEXT, |_| some("")),
+        "pg_my_temp_schema" => (Type::OID, |_| some(0)),
+        "pg_is_in_recovery" | "pg_is_other_temp_schema" | "pg_relation_is_publishable" => (Type::BOOL, |_| some(false)),
+        "pg_encoding_to_char" | "pg_client_encoding" | "getdatabaseencoding" => (Type::NAME, |_| some("UTF8")),
+        "pg_char_to_encoding" => (Type::INT4, |call| some(if call.text(0)?.eq_ignore_ascii_case("UTF8") { 6 } else { -1 })),
+        "pg_has_role" => (Type::BOOL, |_| some(true)),
+        _ if name.starts_with("pg_") && name.ends_with("_is_visible") => (Type::BOOL, |_| some(true)),
+        "has_table_privilege" | "has_any_column_privilege" => (Type::BOOL, |call| may_select(call, 1)),
+        "has_column_privilege" => (Type::BOOL, |call| may_select(call, 2)),
+        "has_schema_privilege" => (Type::BOOL, |call| some(asks_for(call, "usage")?)),
+        "has_database_privilege" => (Type::BOOL, |call| some(asks_for(call, "connect")?)),
+        "quote_ident" => (Type::TEXT, |call| some(quote_name(call.text(0)?))),
+        "parse_ident" => {
+            (Type::TEXT_ARRAY, |call| Some(Value::list(tokenize(call.text(0)?).ok()?.iter().step_by(2).map(Token::value))))
+        }
         "format_type" => {
-            Body::Text(|call| Some(types::sql_name(&Type::from_oid(call.number(0)?)?, call.number(1).unwrap_or(-1))))
+            (Type::TEXT, |call| some(types::sql_name(&Type::from_oid(call.number(0)?)?, call.number(1).unwrap_or(-1))))
         }
-        "pg_typeof" => Body::TypeName,
-        "to_regtype" => Body::Number(type_oid),
-        "to_regclass" => Body::Number(|call| Some(call.relation(0)?.oid)),
-        "regclassout" => Body::Text(|call| Some(quote_name(&call.relation(0)?.name))),
-        "pg_get_indexdef" => Body::Text(index_definition),
+        "to_regtype" => (Type::REGTYPE, |call| some(call.objects.oid(&Type::REGTYPE, call.get(0)?))),
+        "to_regclass" => (Type::REGCLASS, |call| some(call.objects.oid(&Type::REGCLASS, call.get(0)?))),
+        "to_regproc" => (Type::REGPROC, |call| some(call.objects.oid(&Type::REGPROC, call.get(0)?))),
+        "to_regnamespace" => (Type::REGNAMESPACE, |call| some(call.objects.oid(&Type::REGNAMESPACE, call.get(0)?))),
+        "regclassout" => (Type::TEXT, |call| some(quote_name(&call.objects.relation(call.get(0)?)?.name))),
+        "pg_get_indexdef" => (Type::TEXT, index_definition),
+        "pg_get_constraintdef" => (Type::TEXT, |call| {
+            let key = call.objects.relation(call.get(0)?).filter(|index| index.kind == Kind::Key)?;
+            some(format!("PRIMARY KEY ({})", key.column_names().join(", ")))
+        }),
         "pg_table_size" | "pg_relation_size" | "pg_total_relation_size" => {
-            Body::Number(|call| call.relation(0).filter(|relation| relation.is_view()).map(|view| view.bytes))
+            (Type::INT8, |call| some(call.objects.relation(call.get(0)?).filter(|relation| relation.is_view())?.bytes))
         }
-        "pg_database_size" => {
-            Body::Number(|call| Some(call.relations.iter().filter(|relation| relation.is_view()).map(|view| view.bytes).sum()))
-        }
-        "pg_size_pretty" => Body::Text(|call| call.number(0).map(pretty_size)),
-        "pg_get_viewdef" => Body::Text(|_| Some("-- see the job's SQL".to_owned())),
-        "pg_get_expr" | "pg_get_constraintdef" | "obj_description" | "col_description" | "shobj_description" => {
-            Body::Text(|_| None)
-        }
+        // A view's size includes them.
+        "pg_indexes_size" => (Type::INT8, |_| some(0)),
+        "pg_stat_get_numscans" => (Type::INT8, |_| None),
+        "pg_database_size" => (Type::INT8, |call| some(call.objects.views().map(|view| view.bytes).sum::<i64>())),
+        "pg_size_pretty" => (Type::TEXT, |call| some(pretty_size(call.number(0)?))),
+        "pg_get_viewdef" => (Type::TEXT, |_| some("-- see the job's SQL")),
+        _ if ALWAYS_NULL.split(' ').any(|known| known == name) => (Type::TEXT, |_| None),
         _ => return None,
-    })
+    };
+    Some((pg_type, body))
 }
 
-pub(super) fn find(catalog: &Catalog, name: &str) -> Option<ScalarUDF> {
-    let body = body(name)?;
-    let signature = Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], Volatility::Stable);
-    Some(Function { name: name.to_owned(), body, signature, catalog: catalog.clone() }.into())
+pub(super) fn some(value: impl Into<Value>) -> Option<Value> {
+    Some(value.into())
 }
 
-fn current_schemas(call: &Call<'_>) -> Option<Vec<String>> {
-    let implicit = (call.text(0)? == "true").then_some("pg_catalog");
-    Some(implicit.into_iter().chain(["public"]).map(str::to_owned).collect())
+fn asks_for(call: Call<'_>, privilege: &str) -> Option<bool> {
+    Some(call.arguments.last()?.text()?.split(',').any(|asked| asked.trim().eq_ignore_ascii_case(privilege)))
 }
 
-fn type_oid(call: &Call<'_>) -> Option<i64> {
-    let name = call.text(0)?.trim_matches('"');
-    let mut all = TYPES.iter().flat_map(|info| [&info.scalar, &info.array]);
-    all.find(|pg_type| pg_type.name() == name || types::sql_name(pg_type, -1) == name).map(|pg_type| pg_type.oid().into())
+/// The view has `following` arguments after it.
+fn may_select(call: Call<'_>, following: usize) -> Option<Value> {
+    some(asks_for(call, "select")? && call.objects.relation(call.arguments.iter().nth_back(following)?).is_some())
 }
 
-fn index_definition(call: &Call<'_>) -> Option<String> {
-    let index = call.relation(0).filter(|relation| !relation.is_view())?;
+fn index_definition(call: Call<'_>) -> Option<Value> {
+    let index = call.objects.relation(call.get(0)?).filter(|relation| !relation.is_view())?;
     match call.number::<usize>(1) {
-        None | Some(0) => Some(index.index_definition()),
-        Some(column) => index.column_names().into_iter().nth(column - 1),
+        None | Some(0) => some(index.index_definition()),
+        Some(column) => some(index.column_names().into_iter().nth(column - 1)),
     }
 }
 
@@ -104,125 +101,22 @@ fn pretty_size(bytes: u64) -> String {
     unit.map_or_else(|| format!("{bytes} bytes"), |(shift, unit)| format!("{} {unit}", (bytes >> (shift - 1)).div_ceil(2)))
 }
 
-/// The arguments of one row.
-struct Call<'a> {
-    catalog: &'a Catalog,
-    relations: &'a [Relation],
-    arguments: &'a [ArrayRef],
-    fields: &'a [FieldRef],
-    row: usize,
+#[derive(Clone, Copy)]
+pub(super) struct Call<'a> {
+    pub objects: &'a Objects,
+    pub arguments: &'a [Value],
 }
 
-impl Call<'_> {
-    fn text(&self, index: usize) -> Option<&str> {
-        self.arguments.get(index).filter(|array| array.is_valid(self.row)).map(|array| array.as_string_view().value(self.row))
+impl<'a> Call<'a> {
+    pub fn get(self, index: usize) -> Option<&'a Value> {
+        self.arguments.get(index)
     }
 
-    fn number<T: std::str::FromStr>(&self, index: usize) -> Option<T> {
-        self.text(index)?.parse().ok()
+    pub fn text(self, index: usize) -> Option<&'a str> {
+        self.get(index)?.text()
     }
 
-    /// The index of the argument that has `following` arguments after it.
-    fn last(&self, following: usize) -> Option<usize> {
-        self.arguments.len().checked_sub(following + 1)
-    }
-
-    fn is_last(&self, word: &str) -> bool {
-        self.last(0).and_then(|index| self.text(index)).is_some_and(|text| text.eq_ignore_ascii_case(word))
-    }
-
-    /// By OID or by name.
-    fn relation(&self, index: usize) -> Option<&Relation> {
-        match self.number::<i64>(index) {
-            Some(oid) => self.relations.iter().find(|relation| relation.oid == oid),
-            None => parse_name(self.text(index)?).ok()?.find(self.relations, |relation| &relation.name),
-        }
-    }
-}
-
-impl Body {
-    fn data_type(self) -> DataType {
-        match self {
-            Self::Text(_) | Self::TypeName => DataType::Utf8View,
-            Self::Number(_) => DataType::Int64,
-            Self::Flag(_) => DataType::Boolean,
-            Self::List(_) => DataType::new_list(DataType::Utf8View, true),
-        }
-    }
-
-    fn evaluate(self, call: &Call<'_>) -> ScalarValue {
-        let list = |texts: Vec<String>| {
-            let items: Vec<_> = texts.into_iter().map(|text| ScalarValue::Utf8View(Some(text))).collect();
-            ScalarValue::List(ScalarValue::new_list_nullable(&items, &DataType::Utf8View))
-        };
-        match self {
-            Self::Text(body) => ScalarValue::Utf8View(body(call)),
-            Self::TypeName => {
-                ScalarValue::Utf8View(call.fields.first().map(|field| types::sql_name(&types::of_field(field), -1)))
-            }
-            Self::Number(body) => ScalarValue::Int64(body(call)),
-            Self::Flag(body) => ScalarValue::Boolean(body(call)),
-            Self::List(body) => body(call).map_or_else(|| ScalarValue::new_null_list(DataType::Utf8View, true, 1), list),
-        }
-    }
-}
-
-/// Identified by its name, as a query has one catalog.
-struct Function {
-    name: String,
-    body: Body,
-    signature: Signature,
-    catalog: Catalog,
-}
-
-impl ScalarUDFImpl for Function {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType, DataFusionError> {
-        Ok(self.body.data_type())
-    }
-
-    fn invoke_with_args(&self, input: ScalarFunctionArgs) -> Result<ColumnarValue, DataFusionError> {
-        if input.number_rows == 0 {
-            return Ok(new_empty_array(&self.body.data_type()).into());
-        }
-        let mut arguments = Vec::new();
-        for argument in input.args.iter().filter(|_| !matches!(self.body, Body::TypeName)) {
-            let texts = cast(&argument.to_array(input.number_rows)?, &DataType::Utf8View)?;
-            if texts.as_string_view().iter().flatten().any(|text| text.len() > ARGUMENT_BYTES_MAX) {
-                return exec_err!("an argument of {} is longer than {ARGUMENT_BYTES_MAX} bytes", self.name);
-            }
-            arguments.push(texts);
-        }
-        let (catalog, relations, fields) = (&self.catalog, &Relation::all(&self.catalog), &input.arg_fields);
-        let values = (0..input.number_rows)
-            .map(|row| self.body.evaluate(&Call { catalog, relations, arguments: &arguments, fields, row }));
-        Ok(ScalarValue::iter_to_array(values)?.into())
-    }
-}
-
-impl fmt::Debug for Function {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.name)
-    }
-}
-
-impl PartialEq for Function {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for Function {}
-
-impl Hash for Function {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
+    pub fn number<T: TryFrom<i64>>(self, index: usize) -> Option<T> {
+        self.get(index)?.number().or_else(|| self.text(index)?.parse().ok())?.try_into().ok()
     }
 }

@@ -1,12 +1,16 @@
 //! What a client can learn about the job. Everything here leaves out the views that its role may not read.
 
+mod definitions;
 mod functions;
 mod information_schema;
+pub(crate) mod interpreter;
+mod objects;
 mod pg_catalog;
 mod relations;
 pub(crate) mod scope;
 pub(crate) mod show;
 mod table;
+mod value;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +19,10 @@ use tiderace_access::Login;
 use tiderace_base::error::Code;
 use tiderace_views::ViewInfo;
 
+use self::definitions::Definition;
+use self::objects::Objects;
+pub(crate) use self::relations::quote_name;
+use self::value::Row;
 use crate::error::{Error, Result};
 use crate::job::{Run, run_ended};
 use crate::settings::Settings;
@@ -56,4 +64,9 @@ impl Catalog {
             () = ended => run_ended(),
         }
     }
+}
+
+fn rows(objects: &Objects, table: &Definition) -> Vec<Row> {
+    let rows = if table.schema == "pg_catalog" { pg_catalog::rows } else { information_schema::rows };
+    rows(objects, table.name).into_iter().map(|cells| table.row(cells)).collect()
 }

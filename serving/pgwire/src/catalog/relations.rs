@@ -81,7 +81,7 @@ impl Relation {
 }
 
 /// Adds quotes where a name needs them.
-pub(super) fn quote_name(name: &str) -> String {
+pub(crate) fn quote_name(name: &str) -> String {
     let keyword = ALL_KEYWORDS.binary_search(&name.to_ascii_uppercase().as_str()).map(|index| ALL_KEYWORDS_INDEX[index]);
     let is_reserved =
         keyword.is_ok_and(|word| RESERVED_FOR_COLUMN_ALIAS.contains(&word) || RESERVED_FOR_TABLE_ALIAS.contains(&word));

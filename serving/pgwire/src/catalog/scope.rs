@@ -1,33 +1,80 @@
-//! Offers the catalog to the planner, for one query.
+//! Offers the catalog and PostgreSQL's dialect to the planner, for one query.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field};
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::MemTable;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{ScalarUDF, Volatility};
+use pgwire::api::Type;
+use sqlparser::ast::Query;
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::time::Zone;
-use tiderace_views::Scope;
+use tiderace_views::{CLIENT_TEXT, Scope};
 
-use super::{Catalog, functions, information_schema, pg_catalog, show};
-use crate::values::client_text;
+use super::definitions::Definition;
+use super::functions::{self, Call};
+use super::objects::Objects;
+use super::value::{Kind, Value};
+use super::{Catalog, rows, show};
+use crate::dialect::{self, Function};
+use crate::error::Error;
+use crate::values::types;
+
+/// Arguments are names and numbers. Without a limit, nested calls of `quote_ident` would double a text again and again.
+const ARGUMENT_BYTES_MAX: usize = 4096;
 
 pub(crate) struct QueryScope {
     catalog: Catalog,
-    functions: Vec<Arc<ScalarUDF>>,
-    has_given_table: AtomicBool,
+    functions: OnceLock<Vec<Arc<ScalarUDF>>>,
+    was_used: AtomicBool,
 }
 
 impl QueryScope {
-    pub fn new(catalog: Catalog, calls: &[String]) -> Self {
-        let functions = calls.iter().filter_map(|name| functions::find(&catalog, name)).map(Arc::new).collect();
-        Self { catalog, functions, has_given_table: AtomicBool::new(false) }
+    pub fn new(catalog: Catalog) -> Self {
+        Self { catalog, functions: OnceLock::new(), was_used: AtomicBool::new(false) }
     }
 
     /// Whether the plan depends on the catalog or the settings as they are now.
     pub fn was_used(&self) -> bool {
-        !self.functions.is_empty() || self.has_given_table.load(Ordering::Relaxed)
+        self.was_used.load(Ordering::Relaxed)
+    }
+
+    fn function(&self, name: &str) -> Option<Function> {
+        let ((pg_type, body), catalog) = (functions::find(name)?, self.catalog.clone());
+        self.was_used.store(true, Ordering::Relaxed);
+        Some(Function::new(Field::new(name, planned(&pg_type), true), Volatility::Stable, move |input| {
+            let (objects, columns) =
+                (&Objects::new(&catalog), input.arrays.iter().map(Value::from_array).collect::<Result<Vec<_>, _>>()?);
+            if columns.iter().flatten().any(|value| value.size_bytes() > ARGUMENT_BYTES_MAX) {
+                return Err(Error::limit(
+                    format!("an argument is longer than {ARGUMENT_BYTES_MAX} bytes"),
+                    "pass a name or a number",
+                ));
+            }
+            let call =
+                |row: usize| body(Call { objects, arguments: &Vec::from_iter(columns.iter().map(|column| column[row].clone())) });
+            Value::to_array(&Vec::from_iter(&Vec::from_iter((0..input.rows).map(call).map(Value::from))), &planned(&pg_type))
+        }))
+    }
+
+    fn batch(&self, table: &Definition) -> crate::error::Result<RecordBatch> {
+        let rows = rows(&Objects::new(&self.catalog), table);
+        let columns = table.columns.iter().enumerate().map(|(at, (name, pg_type, _))| {
+            Ok((name, Value::to_array(&Vec::from_iter(rows.iter().map(|row| &row[at])), &planned(pg_type))?, true))
+        });
+        Ok(RecordBatch::try_from_iter_with_nullable(columns.collect::<crate::error::Result<Vec<_>>>()?)?)
+    }
+}
+
+/// To the planner, all numbers of the catalog are `bigint`.
+fn planned(pg_type: &Type) -> DataType {
+    match Kind::of(pg_type) {
+        Kind::Number | Kind::Reference => DataType::Int64,
+        Kind::List { element, .. } => DataType::new_list(planned(&element), true),
+        _ => types::storage(pg_type),
     }
 }
 
@@ -38,18 +85,27 @@ impl Scope for QueryScope {
 
     fn table(&self, schema: Option<&str>, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         let found = match schema {
-            None | Some("pg_catalog") => pg_catalog::table(&self.catalog, name),
-            Some("information_schema") => information_schema::table(&self.catalog, name),
             Some("tiderace") => show::table(&self.catalog, name),
-            Some(_) => None,
+            _ => Definition::find(schema, name).map(|table| self.batch(table)),
         };
-        let Some(rows) = found.transpose().map_err(|error| error.diagnostic)? else { return Ok(None) };
-        self.has_given_table.store(true, Ordering::Relaxed);
+        let Some(rows) = found.transpose()? else { return Ok(None) };
+        self.was_used.store(true, Ordering::Relaxed);
         Ok(Some(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]]).map_err(Diagnostic::internal)?)))
     }
 
+    fn rewrite(&self, query: &mut Query) -> Result<()> {
+        let calls = dialect::rewrite(query, &|name| Some(self.catalog.view(name).ok()?.schema.clone()))?;
+        let found = calls
+            .iter()
+            .map(String::as_str)
+            .chain([CLIENT_TEXT])
+            .filter_map(|name| self.function(name).or_else(|| dialect::function(name, self.catalog.settings.zone())));
+        self.functions.get_or_init(|| found.map(|function| Arc::new(function.into())).collect());
+        Ok(())
+    }
+
     fn functions(&self) -> Vec<Arc<ScalarUDF>> {
-        self.functions.iter().cloned().chain([client_text::function(self.catalog.settings.zone())]).collect()
+        self.functions.get().cloned().unwrap_or_default()
     }
 
     fn zone(&self) -> Option<Zone> {

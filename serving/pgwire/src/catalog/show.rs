@@ -6,15 +6,15 @@ use arrow::array::RecordBatch;
 use tiderace_base::types::sql_name;
 use tiderace_views::ViewState;
 
+use super::Catalog;
 use super::relations::{Kind, Relation};
 use super::table::Table;
-use super::{Catalog, pg_catalog};
 use crate::error::Result;
 use crate::sql::command::Name;
 
 pub(crate) fn show(catalog: &Catalog, name: &str) -> Result<RecordBatch> {
     if name == "all" {
-        return pg_catalog::settings(catalog);
+        return Table::of(catalog.settings.all()).text("name", |(name, _)| name).text("setting", |(_, value)| value).finish();
     }
     table(catalog, name).unwrap_or_else(|| {
         let hint = "SHOW takes JOB, VIEWS, INDEXES, TABLES, SOURCES, SINKS, COLUMNS FROM name, ALL or a setting";

@@ -108,6 +108,12 @@ impl Session<'_> {
         Ok(())
     }
 
+    pub(super) fn apply_assignments(&mut self) -> Result<()> {
+        std::mem::take(&mut self.reader.assignments)
+            .iter()
+            .try_for_each(|(name, value, is_local)| self.set(name, Some(value), *is_local))
+    }
+
     fn reset_all(&mut self) {
         let mut settings = self.settings().clone();
         settings.reset(&self.initial);

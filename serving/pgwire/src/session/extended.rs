@@ -61,7 +61,11 @@ impl Session<'_> {
             Command::Read(source, _) => self.reader.describe(source, &planned).await?,
             _ => Description::default(),
         };
-        let pg_type = |(index, planned)| declared.get::<usize>(index).cloned().flatten().unwrap_or(types::of_data_type(planned));
+        let pg_type = |(index, planned): (usize, _)| {
+            let inferred =
+                description.interpreted.as_ref().map_or_else(|| types::of_data_type(planned), |all| all[index].clone());
+            declared.get(index).cloned().flatten().unwrap_or(inferred)
+        };
         let parameters = description.parameters.iter().enumerate().map(pg_type).collect();
         Ok(Prepared { request, command: Arc::new(command), description, parameters })
     }
@@ -96,6 +100,7 @@ impl Session<'_> {
             _ => None,
         };
         self.add_portal(name, Portal::new(prepared.command.clone(), cursor, formats))?;
+        self.apply_assignments()?;
         self.wire.send(BindComplete::new())
     }
 

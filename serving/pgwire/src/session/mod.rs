@@ -127,6 +127,7 @@ impl<'a> Session<'a> {
         } else {
             None
         };
+        self.apply_assignments()?;
         let mut portal = Portal::new(Arc::new(command), cursor, Formats::default());
         if let Some(columns) = self.portal_columns(&portal) {
             self.wire.send(describe(&columns, &portal.formats))?;

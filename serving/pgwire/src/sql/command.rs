@@ -32,13 +32,11 @@ pub(crate) enum Target {
 
 #[derive(Debug, Default)]
 pub(crate) struct Query {
-    /// In the planner's dialect.
     pub sql: String,
-    pub has_from: bool,
     /// The number of characters before it in the client's text; `None` if it was rewritten.
     pub position: Option<usize>,
-    /// The words that are followed by a parenthesis, in lower case.
-    pub calls: Vec<String>,
+    /// Its keywords and names, each once.
+    pub words: Vec<String>,
     /// A variant of it in which the listed array parameters are single values.
     pub scalar_variant: Option<(String, Vec<usize>)>,
     pub explain: Option<Explain>,

@@ -6,7 +6,6 @@ use tiderace_base::error::Code;
 use tiderace_views::Explain;
 
 use super::command::{Command, Control, CopyFormat, Fetch, Name, Query, Source, Subscribe, Target};
-use super::rewrite::{rewrite, with_scalar_parameters};
 use super::tokens::{self, Token};
 use crate::error::{Error, Result};
 use crate::limits::NAME_BYTES_MAX;
@@ -380,21 +379,24 @@ impl<'a> Parser<'a> {
 
 fn query(written: &[Token<'_>]) -> Result<Query> {
     tokens::check_depth(written)?;
-    let rewritten = rewrite(written);
-    let sql = tokens::text(&rewritten);
-    let position = written.first().filter(|_| sql == tokens::text(written)).map(|token| token.position);
-    let calls: BTreeSet<_> = rewritten.windows(2).filter(|pair| pair[1].is("(")).map(|pair| pair[0].value()).collect();
-    Ok(Query {
-        sql,
-        has_from: written.iter().any(|token| token.is("from")),
-        position,
-        calls: calls.into_iter().collect(),
-        scalar_variant: with_scalar_parameters(&rewritten),
-        explain: None,
-    })
+    let words = BTreeSet::from_iter(written.iter().filter(|token| token.is_name()).map(Token::value)).into_iter().collect();
+    let position = written.first().map(|token| token.position);
+    Ok(Query { sql: tokens::text(written), position, words, scalar_variant: with_scalar_parameters(written), explain: None })
 }
 
 fn select_all(from: &[Token<'_>]) -> Result<Source> {
-    tokens::check_depth(from)?;
-    Ok(Source::Query(Query { sql: format!("SELECT * FROM {}", tokens::text(from)), has_from: true, ..Query::default() }))
+    Ok(Source::Query(Query { position: None, ..query(&[&["SELECT", "*", "FROM", ""].map(Token::new), from].concat())? }))
+}
+
+/// The query with `x = ($1)` for `x = ANY($1)`, and the indexes of such parameters. It shows the type of their elements.
+fn with_scalar_parameters(written: &[Token<'_>]) -> Option<(String, Vec<usize>)> {
+    let index_at = |at: usize| match written.get(at..at + 4)? {
+        [word, open, parameter, close] if word.is_any("any all") && open.is("(") && close.is(")") => {
+            parameter.text.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
+        }
+        _ => None,
+    };
+    let indexes = Vec::from_iter((0..written.len()).filter_map(index_at));
+    let kept = (0..written.len()).filter(|at| index_at(*at).is_none()).map(|at| written[at]);
+    (!indexes.is_empty()).then(|| (tokens::text(&Vec::from_iter(kept)), indexes))
 }

@@ -79,7 +79,7 @@ fn text(array: &ArrayRef, pg_type: &Type, zone: Zone) -> Writer {
         Type::BOOL => booleans(array, *b"ft"),
         Type::INT2 => each::<Int16Type>(array, |value, out| write!(out, "{value}")),
         Type::INT4 => each::<Int32Type>(array, |value, out| write!(out, "{value}")),
-        Type::INT8 => each::<Int64Type>(array, |value, out| write!(out, "{value}")),
+        Type::INT8 | Type::OID => each::<Int64Type>(array, |value, out| write!(out, "{value}")),
         Type::FLOAT4 => each::<Float32Type>(array, |value, out| write_float(value, f64::from(1e-4_f32)..1e6, out)),
         Type::FLOAT8 => each::<Float64Type>(array, |value, out| write_float(value, 1e-4..1e15, out)),
         Type::DATE => each::<Date32Type>(array, time::write_date),
@@ -113,6 +113,9 @@ fn binary(array: &ArrayRef, pg_type: &Type) -> Writer {
         }
         Type::INTERVAL => intervals(array, binary_interval),
         Type::BYTEA => byte_strings(array, |bytes, out| out.extend(bytes)),
+        Type::OID => each::<Int64Type>(array, |value, out| out.write_all(&(value as u32).to_be_bytes())),
+        Type::CHAR => strings(array, |text, out| out.push(text.bytes().next().unwrap_or(0))),
+        Type::UUID => strings(array, |text, out| out.extend(uuid::Uuid::parse_str(text).unwrap_or_default().as_bytes())),
         Type::NUMERIC => strings(array, numeric::encode),
         Type::JSON => documents(array),
         _ => texts(array),

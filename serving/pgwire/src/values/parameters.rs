@@ -127,6 +127,7 @@ fn binary(mut bytes: &[u8], pg_type: &Type) -> Option<ScalarValue> {
             ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(months, days, us.checked_mul(1000)?)))
         }
         Type::UUID => string(uuid::Uuid::from_u128(bytes.get_u128())),
+        _ if pg_type.name().starts_with("reg") => string(bytes.get_u32().to_string()),
         Type::JSONB => string(str::from_utf8(bytes.strip_prefix(&[1])?).ok()?),
         _ => string(str::from_utf8(bytes).ok()?),
     })

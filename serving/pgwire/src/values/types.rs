@@ -23,7 +23,7 @@ const fn info(scalar: Type, array: Type, sql_name: &'static str, length: i16, ca
     TypeInfo { scalar, array, sql_name, length, category }
 }
 
-pub(crate) static TYPES: [TypeInfo; 21] = [
+pub(crate) static TYPES: [TypeInfo; 31] = [
     info(Type::BOOL, Type::BOOL_ARRAY, "boolean", 1, "B"),
     info(Type::INT2, Type::INT2_ARRAY, "smallint", 2, "N"),
     info(Type::INT4, Type::INT4_ARRAY, "integer", 4, "N"),
@@ -39,13 +39,23 @@ pub(crate) static TYPES: [TypeInfo; 21] = [
     info(Type::TIMESTAMP, Type::TIMESTAMP_ARRAY, "timestamp without time zone", 8, "D"),
     info(Type::TIMESTAMPTZ, Type::TIMESTAMPTZ_ARRAY, "timestamp with time zone", 8, "D"),
     info(Type::INTERVAL, Type::INTERVAL_ARRAY, "interval", 16, "T"),
-    // For parameters only.
+    // No column of a view has these.
     info(Type::VARCHAR, Type::VARCHAR_ARRAY, "character varying", -1, "S"),
     info(Type::BPCHAR, Type::BPCHAR_ARRAY, "character", -1, "S"),
     info(Type::NAME, Type::NAME_ARRAY, "name", 64, "S"),
     info(Type::OID, Type::OID_ARRAY, "oid", 4, "N"),
     info(Type::JSONB, Type::JSONB_ARRAY, "jsonb", -1, "U"),
     info(Type::UUID, Type::UUID_ARRAY, "uuid", 16, "U"),
+    info(Type::CHAR, Type::CHAR_ARRAY, "\"char\"", 1, "Z"),
+    info(Type::XID, Type::XID_ARRAY, "xid", 4, "U"),
+    info(Type::INT2_VECTOR, Type::INT2_VECTOR_ARRAY, "int2vector", -1, "A"),
+    info(Type::OID_VECTOR, Type::OID_VECTOR_ARRAY, "oidvector", -1, "A"),
+    info(Type::REGCLASS, Type::REGCLASS_ARRAY, "regclass", 4, "N"),
+    info(Type::REGTYPE, Type::REGTYPE_ARRAY, "regtype", 4, "N"),
+    info(Type::REGPROC, Type::REGPROC_ARRAY, "regproc", 4, "N"),
+    info(Type::REGPROCEDURE, Type::REGPROCEDURE_ARRAY, "regprocedure", 4, "N"),
+    info(Type::REGNAMESPACE, Type::REGNAMESPACE_ARRAY, "regnamespace", 4, "N"),
+    info(Type::REGROLE, Type::REGROLE_ARRAY, "regrole", 4, "N"),
 ];
 
 /// The entry of a type, or of its elements.
@@ -61,8 +71,34 @@ pub(crate) fn length(pg_type: &Type) -> i16 {
     lookup(pg_type).filter(|info| info.scalar == *pg_type).map_or(-1, |info| info.length)
 }
 
+/// By its name in SQL or in `pg_type`.
+pub(crate) fn named(written: &str) -> Option<Type> {
+    let written = written.to_lowercase().replace('"', "");
+    match written.trim_start_matches("pg_catalog.") {
+        "int" => Some(Type::INT4),
+        name if name.ends_with("[]") => Some(lookup(&named(name.trim_end_matches("[]"))?)?.array.clone()),
+        name => {
+            let mut all = TYPES.iter().flat_map(|info| {
+                [(info.sql_name, &info.scalar), (info.scalar.name(), &info.scalar), (info.array.name(), &info.array)]
+            });
+            all.find(|(known, _)| *known == name).map(|(_, pg_type)| pg_type.clone())
+        }
+    }
+}
+
+/// A column of this type. One that its Arrow type doesn't imply is marked with its OID.
+pub(crate) fn field(name: &str, pg_type: &Type) -> Field {
+    let field = Field::new(name, storage(pg_type), true);
+    match *pg_type {
+        _ if of_field(&field) == *pg_type => field,
+        Type::JSON => field.with_metadata([(TYPE_METADATA.to_owned(), JSON.to_owned())].into()),
+        _ => field.with_metadata([(TYPE_METADATA.to_owned(), pg_type.oid().to_string())].into()),
+    }
+}
+
 pub(crate) fn of_field(field: &Field) -> Type {
-    match of_data_type(field.data_type()) {
+    let marked = field.metadata().get(TYPE_METADATA).and_then(|oid| Type::from_oid(oid.parse().ok()?));
+    match marked.filter(|marked| storage(marked) == *field.data_type()).unwrap_or_else(|| of_data_type(field.data_type())) {
         Type::TEXT if is_json(field) || field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) => Type::JSON,
         other => other,
     }
@@ -94,7 +130,7 @@ pub(crate) fn of_data_type(data_type: &DataType) -> Type {
 }
 
 /// The Arrow type that holds every value of a type. For `numeric` that is text.
-pub(super) fn storage(pg_type: &Type) -> DataType {
+pub(crate) fn storage(pg_type: &Type) -> DataType {
     match *pg_type {
         Type::BOOL => DataType::Boolean,
         Type::INT2 => DataType::Int16,

@@ -271,14 +271,14 @@ fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
         "CREATE TABLE t (s STRING) WITH (connector = 'datagen', 'number-of-rows' = '3000', 'fields.s.length' = '1000');
         CREATE MATERIALIZED VIEW large AS SELECT s FROM t;";
     job.deploy(&format!("{sql}{too_large}"), 1);
-    job.pods.await_status(0, |status| {
-        status["notices"][0]["condition"] == "ViewNotServed" && status["notices"][0]["message"].to_string().contains("`large`")
-    });
     job.await_totals(READER, "ann|2|25.00");
-    assert_eq!(
-        ["totals", "large"].map(|view| job.pods.metric(0, &format!("tiderace_view_served{{view=\"{view}\"}}"))),
-        [1.0, 0.0]
-    );
+    job.pods.await_metric(0, "tiderace_view_disk_bytes{view=\"large\"}", |bytes| bytes > 1e6);
+    until("worker 1 to take webhooks", || TcpStream::connect(job.pods.address(1, HTTPS_PORT)));
+    job.selected = 1;
+    job.send_order();
+    assert_eq!([("writer", "wrong"), READER].map(|login| job.https(login, INSERT, ORDER).0), [401, 403]);
+    job.selected = 0;
+    job.await_totals(READER, "ann|3|37.50");
     assert!(TcpStream::connect(job.pods.address(1, SQL_PORT)).is_err());
     until("the console to hear from both workers", || {
         let status: Value = serde_json::from_str(&job.https(WRITER, STATUS, "").1).unwrap();
@@ -341,9 +341,7 @@ fn with_copies_acknowledged_rows_outlive_the_volume_of_worker_0() {
     job.await_totals(READER, "ann|3|37.50");
     job.send_order();
     job.await_totals(READER, "ann|4|50.00");
-    until("the standby to close its ports", || {
-        holds([SQL_PORT, HTTPS_PORT].iter().all(|port| TcpStream::connect(job.pods.address(standby, *port)).is_err()), ())
-    });
+    until("the standby to close its SQL port", || holds(TcpStream::connect(job.pods.address(standby, SQL_PORT)).is_err(), ()));
 
     job.pods.await_state("Running");
     copies::await_copies(&job.pods, 0);

@@ -52,12 +52,23 @@ fn drivers_pass_their_checks() {
 }
 
 #[test]
+fn libraries_pass_their_checks() {
+    let (_folder, job) = start(1);
+    for checks in ["libraries", "node"].into_iter().chain(cfg!(feature = "flight").then_some("flight")) {
+        run_client(checks, &job, &[]);
+    }
+}
+
+#[test]
 fn psql_describes_the_job() {
     let (_folder, job) = start(1);
     let cases = [
         (r"\d", "public|Kinds|materialized view|tiderace\npublic|items|"),
         (r"\dm+ public.tot*", "public|totals|materialized view|tiderace|permanent|"),
         (r"\dt", ""),
+        (r"\df+", "|Result data type|"),
+        (r"\dp", "public|items|materialized view|"),
+        (r"\du", "Role name|"),
         (r"\d+ items", "\"items_pkey\" PRIMARY KEY, btree (id)\n    \"items_by_name\" btree (name, price)"),
         (r"\d items_by_name", "name|text|yes|name\nprice|numeric(10,2)|"),
         (r"\d Kinds", "document|json|"),
@@ -180,6 +191,12 @@ fn check_statement_limits(client: &mut Client) {
     assert_eq!(client.query("SET statement_timeout = '1h'; SHOW statement_timeout").unwrap(), ["30s"]);
     assert_fails(client, "SELECT repeat(name, 2000) AS x FROM items ORDER BY x", "53000 TR-6003");
     assert_fails(client, &format!("SELECT '{}'", "x".repeat(300_000)), "54000 TR-6003");
+    assert_fails(client, "SELECT * FROM pg_type a, pg_type b, pg_type c, pg_type d", "54000 TR-6003");
+    assert_fails(
+        client,
+        "WITH RECURSIVE t (s) AS (SELECT version() UNION ALL SELECT s || s FROM t) SELECT * FROM t",
+        "54000 TR-6003",
+    );
     for (part, count) in [("(", 50), ("+1", 200), (" OR true", 3000), (" UNION SELECT 1,1", 3000)] {
         assert_fails(client, &format!("SELECT 1{}", part.repeat(count)), "54001 TR-6003");
     }

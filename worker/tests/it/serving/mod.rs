@@ -4,6 +4,7 @@ mod access;
 mod clients;
 mod console;
 mod dialect;
+mod readers;
 mod signatures;
 mod sql_client;
 mod views;

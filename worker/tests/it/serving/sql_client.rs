@@ -63,6 +63,15 @@ impl Client {
         self.results()
     }
 
+    /// Runs a prepared statement without parameters.
+    pub fn execute(&mut self, name: &str) -> Result<Vec<String>, String> {
+        self.send(|out| {
+            frontend::bind("", name, [], [(); 0], |(), _| unreachable!(), [], out).map_err(|_| io::ErrorKind::InvalidInput)?;
+            frontend::execute("", 0, out).map(|()| frontend::sync(out))
+        })?;
+        self.results()
+    }
+
     fn results(&mut self) -> Result<Vec<String>, String> {
         let (mut rows, mut error) = (Vec::new(), None);
         loop {

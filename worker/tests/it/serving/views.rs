@@ -120,14 +120,15 @@ fn keys_and_indexes_read_only_the_rows_that_match() {
 }
 
 #[test]
-fn the_job_goes_on_when_a_view_outgrows_the_memory() {
+fn a_view_that_outgrows_the_memory_goes_to_disk() {
     let folder = tempfile::tempdir().unwrap();
-    let views = "CREATE MATERIALIZED VIEW wide AS SELECT id, lpad(CAST(id AS STRING), 1000, 'x') AS padded FROM t;
+    let views = "CREATE MATERIALIZED VIEW wide AS SELECT id, rpad(CAST(id AS STRING), 1000, 'x') AS padded FROM t;
         CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM t;";
     let job = Served::start(folder.path(), &(numbers(20_000) + views), &["--workers=2", "--serving-memory=16Mi"]);
     job.await_rows("SELECT n FROM total", &["20000"]);
-    let error = job.query("SELECT count(*) FROM wide").unwrap_err();
-    assert!(error.contains("TR-6005") && error.contains("`wide`"), "{error}");
+    let queries = "SELECT count(*) FROM wide; SELECT left(padded, 6) FROM wide WHERE id = 12345;
+        SELECT disk_bytes > 10000000 FROM tiderace.views WHERE name = 'wide'";
+    assert_eq!(job.query(queries).unwrap(), ["20000", "12345x", "t"]);
 }
 
 /// Adds the inserted IDs to `ids` until `is_enough` accepts a checkpoint. Returns its token.
@@ -153,11 +154,9 @@ fn a_committed_subscription_resumes_after_a_restart_on_other_cores() {
         let declare = format!("DECLARE changes CURSOR FOR SUBSCRIBE journal WITH (PROGRESS) {after}");
         client.query(&format!("SET tiderace.read = 'committed'; BEGIN; {declare}")).map(|_| client)
     };
-    audit_progress(&start(BANK, "--cores=1"), 0);
-
-    // This run takes no checkpoint, so its token is that of the checkpoint which the next run restores too.
-    let (job, mut ids) = (start(&BANK.replace("300ms", "1h"), "--cores=1"), Vec::new());
+    let (job, mut ids) = (start(BANK, "--cores=1"), Vec::new());
     let token = follow(&mut until("a subscription", || subscribe(&job, "")), &mut ids, |_| true);
+    job.await_rows(&format!("SET tiderace.read = committed; SELECT count(*) > {} FROM journal", ids.len() + 200), &["t"]);
     drop(job);
 
     let (job, before) = (start(BANK, "--workers=2"), ids.len() as u64);

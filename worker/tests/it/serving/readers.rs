@@ -1,0 +1,170 @@
+//! `tiderace read`, and jobs that read another job's view.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use postgres_protocol::message::frontend;
+
+use super::{Client, PASSWORD, Served, block_on, holds, send, until};
+
+const SHOP: &str = "SET 'checkpoint.interval' = '300ms';
+    CREATE TABLE orders (customer STRING, amount BIGINT) WITH ('connector' = 'webhook', 'format' = 'json');
+    CREATE MATERIALIZED VIEW totals AS SELECT customer, sum(amount) AS total FROM orders GROUP BY customer;";
+
+/// Below the range from which the kernel picks, so that it stays free between two processes.
+fn fixed_port(first: u16) -> u16 {
+    (first..).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap()
+}
+
+/// Its `console` is its health port.
+fn start_reader(folder: &Path, job: &str) -> Served {
+    let (log, mut command) = (folder.join("reader"), Command::new(env!("CARGO_BIN_EXE_tiderace")));
+    command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", folder);
+    let child = command.stdin(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
+    let mut reader = Served { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
+    let line = until("the reader's views", || {
+        reader.log().lines().find(|line| line.contains("listening")).map(str::to_owned).ok_or_else(|| reader.log())
+    });
+    let address = |name| format!("http://{}", serde_json::from_str::<serde_json::Value>(&line).unwrap()[name].as_str().unwrap());
+    (reader.http, reader.console) = (address("http"), address("health"));
+    reader.sql_port = reqwest::Url::parse(&address("sql")).unwrap().port().unwrap();
+    reader
+}
+
+fn staleness(reader: &Served) -> f64 {
+    let (_, page) =
+        send(reqwest::Client::builder().no_proxy().build().unwrap().get(format!("{}/metrics", reader.console))).unwrap();
+    page.lines().find_map(|line| line.strip_prefix("tiderace_reader_staleness_seconds ")).unwrap().parse().unwrap()
+}
+
+/// Sends the `nth` order of 1, and reads the total at once.
+fn order(server: &Served, client: &mut Client, nth: u32) {
+    let token = until("the order to be accepted", || {
+        let request = server
+            .request("POST", "/v1/tables/orders")
+            .header("Idempotency-Key", nth)
+            .body(r#"{"customer": "ann", "amount": 1}"#);
+        let response = block_on(async { request.send().await }).unwrap();
+        response.headers().get("tiderace-token").map(|token| token.to_str().unwrap().to_owned()).ok_or(response.status())
+    });
+    assert_eq!(client.query(&format!("SET tiderace.after = '{token}'; SELECT total FROM totals")).unwrap(), [nth.to_string()]);
+}
+
+#[test]
+fn a_read_waits_for_the_write_of_its_token() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = Served::start(folder.path(), SHOP, &["--checkpoint-dir=c", "--cores=2"]);
+    let mut client = job.connect().unwrap();
+    (1..=10).for_each(|nth| order(&job, &mut client, nth));
+    client.query("SET tiderace.read = committed").unwrap();
+    (11..=13).for_each(|nth| order(&job, &mut client, nth));
+    assert!(client.query("SET tiderace.after = 'soon'").unwrap_err().starts_with("22023"));
+    assert!(
+        client.query("SET statement_timeout = 100; SET tiderace.after = 'f.1'; TABLE totals").unwrap_err().starts_with("57014")
+    );
+}
+
+/// Stops a thread, also when the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), format!("--http-port={}", fixed_port(21_500)));
+    let start = |sql: &str, shape| Served::start(folder.path(), sql, &[shape, &port, "--checkpoint-dir=c"]);
+    let job = start(SHOP, "--cores=1");
+    let (reader, is_done) = (start_reader(folder.path(), &job.http), AtomicBool::new(false));
+    let [mut busy, mut writer, mut subscriber] = [(); 3].map(|()| reader.connect().unwrap());
+    writer.query("SET tiderace.read = committed").unwrap();
+    order(&reader, &mut writer, 1);
+    subscriber.query("SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals; FETCH s").unwrap();
+    let token = reader.query(
+        "SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals WITH (SNAPSHOT = false, PROGRESS); FETCH s",
+    );
+    let changes = |rows: Vec<String>| Vec::from_iter(rows.iter().map(|row| row.split_once('|').unwrap().1.to_owned()));
+    busy.send(|out| frontend::parse("total", "SELECT total FROM totals WHERE customer = 'ann'", [], out)).unwrap();
+    std::thread::scope(|scope| {
+        let stop = Stop(&is_done);
+        let queries = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                assert_eq!(busy.execute("total").unwrap().len(), 1);
+                std::thread::sleep(std::time::Duration::from_millis(2));
+            }
+            busy.execute("total").unwrap()
+        });
+        drop(job);
+        until("the reader to be stale", || holds(staleness(&reader) > 1.0, ()));
+        assert_eq!(reader.post("orders", "{}").0, 503);
+        let mut job = start(SHOP, "--workers=2");
+        order(&reader, &mut writer, 2);
+        job.kill_worker(0);
+        order(&reader, &mut writer, 3);
+        assert_eq!(changes(subscriber.query(&"FETCH s;".repeat(4)).unwrap()), ["-1|ann|1", "1|ann|2", "-1|ann|2", "1|ann|3"]);
+
+        assert_eq!(job.stop(), 0);
+        let more = "CREATE INDEX by_total ON totals (total); CREATE TABLE t (s STRING) WITH (connector = 'datagen', 'number-of-rows' = '1000');
+            CREATE MATERIALIZED VIEW wide AS SELECT rpad(s, 20000, 'x') AS s FROM t;";
+        let _job = start(&format!("{SHOP}{more}"), "--cores=1");
+        order(&reader, &mut writer, 4);
+        reader.await_rows("SELECT count(*), min(length(s)) FROM wide", &["1000|20000"]);
+        assert!(subscriber.query("FETCH s").is_err_and(|error| error.contains("TR-6005")));
+        let resume = format!(
+            "BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals AFTER '{}'; MOVE s; FETCH s",
+            token.unwrap()[0].split('|').nth(3).unwrap()
+        );
+        assert_eq!(changes(reader.query(&resume).unwrap()), ["1|ann|2"]);
+        until("the reader to be up to date", || holds(staleness(&reader) < 1.0, ()));
+        drop(stop);
+        assert_eq!(queries.join().unwrap(), ["4"]);
+    });
+}
+
+#[cfg(feature = "flight")]
+#[test]
+fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed() {
+    const ROWS: u64 = 1500;
+    let ([first_folder, second_folder], port) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), fixed_port(21_600));
+    let first_sql = format!(
+        "SET 'checkpoint.interval' = '200ms';
+        CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100', 'fields.id.kind' = 'sequence',
+          'fields.id.start' = '1', 'fields.id.end' = '{ROWS}');
+        CREATE MATERIALIZED VIEW sums AS SELECT id % 50 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 50;"
+    );
+    let second_sql = format!(
+        "SET 'checkpoint.interval' = '700ms';
+        CREATE TABLE sums (total BIGINT, K INT) WITH (connector = 'tiderace', url = 'grpc://127.0.0.1:{port}', view = 'sums', password = '{PASSWORD}');
+        CREATE MATERIALIZED VIEW halves AS SELECT k % 2 AS half, count(*) AS n, sum(total) AS total FROM sums GROUP BY k % 2;"
+    );
+    let start_first =
+        |shape| Served::start(first_folder.path(), &first_sql, &[shape, &format!("--sql-port={port}"), "--checkpoint-dir=c"]);
+    let start_second = |shape| Served::start(second_folder.path(), &second_sql, &[shape, "--checkpoint-dir=c"]);
+    let (all, mut seen) = (ROWS * (ROWS + 1) / 2, 0);
+    for (first_shape, second_shape) in [("--cores=1", "--cores=2"), ("--cores=2", "--workers=2"), ("--workers=2", "--cores=1")] {
+        let (_first, second) = (start_first(first_shape), start_second(second_shape));
+        seen = until("a checkpoint with more rows", || {
+            let sum: u64 =
+                second.query("SET tiderace.read = committed; SELECT coalesce(sum(total), 0) FROM halves")?[0].parse().unwrap();
+            holds(sum > seen || sum == all, second.log()).map(|()| sum)
+        });
+    }
+    let (second, _first) = (start_second("--cores=1"), start_first("--cores=1"));
+    let expected = [0, 1].map(|half| format!("{half}|25|{}", (1..=ROWS).filter(|id| id % 2 == half).sum::<u64>()));
+    second.await_rows("SELECT * FROM halves ORDER BY half", &[&expected[0], &expected[1]]);
+
+    for (right, wrong, expected) in [
+        ("total BIGINT", "total FLOAT", "declare it as BIGINT"),
+        ("view = 'sums'", "view = 'sum'", "does not exist"),
+        (PASSWORD, "x", "TR-6000"),
+    ] {
+        let out = crate::tiderace_with(&["run", "-", "--log=json"], &second_sql.replace(right, wrong));
+        assert!(out.exit != 0 && out.notes.contains(expected), "{wrong}: {}", out.notes);
+    }
+}
