@@ -475,6 +475,32 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}([.][0-9]{1,3})?(k|Ki|M|Mi|G|Gi|T|Ti)?$
                     x-kubernetes-int-or-string: true
+                  replicas:
+                    description: "The number of readers: pods that copy the views, and answer through restarts of the job. Defaults to 0."
+                    format: int64
+                    maximum: 32.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  resources:
+                    description: The size of each reader. Defaults to that of a worker.
+                    nullable: true
+                    properties:
+                      cpu:
+                        description: Whole cores.
+                        format: int64
+                        maximum: 64.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      memory:
+                        description: Half of it is for views and queries. Further rows go to the node's disk.
+                        maxLength: 24
+                        minimum: 1.0
+                        nullable: true
+                        pattern: ^[0-9]{1,15}([.][0-9]{1,3})?(k|Ki|M|Mi|G|Gi|T|Ti)?$
+                        x-kubernetes-int-or-string: true
+                    type: object
                   roles:
                     description: The logins. Changes take effect without a restart.
                     items:
@@ -1634,6 +1660,16 @@ spec:
                     format: int64
                     maximum: 65535.0
                     minimum: 0.0
+                    type: integer
+                  readerHost:
+                    description: DNS name of the readers' Service.
+                    nullable: true
+                    type: string
+                  readyReaders:
+                    description: The number of readers that answer.
+                    format: int64
+                    minimum: 0.0
+                    nullable: true
                     type: integer
                   sqlPort:
                     description: Port of the PostgreSQL protocol.

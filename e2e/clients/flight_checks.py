@@ -2,6 +2,7 @@
 
 import sys
 import unittest
+from datetime import datetime
 from decimal import Decimal
 from urllib.parse import urlsplit
 
@@ -37,6 +38,7 @@ class Checks(unittest.TestCase):
         for key in (2, 3):
             self.assertEqual(self.rows("SELECT price FROM items WHERE id = $1", key), [(Decimal(key) / 4,)])
         self.assertEqual(self.rows("SELECT id FROM items WHERE id = $1", 2.5), [])
+        self.assertEqual(self.rows("SELECT 1 FROM kinds WHERE birthday >= $1", datetime.fromisoformat("2024-02-29T10")), [])
         self.assertEqual(self.rows("SELECT id FROM items WHERE id = ANY($1) AND name <> $2", [1, 2], "item 1"), [(2,)])
 
     def test_listings(self):

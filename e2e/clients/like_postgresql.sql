@@ -25,3 +25,9 @@ SELECT 'A0EEBC999C0B4EF8BB6D6BB9BD380A11'::uuid, 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd
 SELECT d FROM generate_series(TIMESTAMP '2024-01-30', TIMESTAMP '2024-02-01', '1 day') d
 SELECT * FROM generate_series('2024-03-30'::timestamptz, '2024-04-01'::timestamptz, '1 day')
 SELECT generate_series(TIMESTAMP '2024-01-01', TIMESTAMP '2024-01-01 01:00', '30 minutes')
+SELECT json_array_length('{"b": [1, 2]}'::json -> 'b'), json_typeof('{"b": "x"}'::json #> '{b}'), e FROM json_array_elements('{"b": [1, 2]}'::json -> 'b') e
+SELECT '{"y": "z"}'::jsonb -> 'y' = '"z"'::jsonb AS a, '10'::jsonb > '9' AS b, '{"a": 1, "b": 2}'::jsonb || '{"a": 3}' = '{"b":2,"a":3.0}' AS c, '{"b": [1]}'::jsonb -> 'b' @> '[1]' AS d
+SELECT array_to_json(array_agg(row_to_json(t))), ARRAY[1, NULL] && ARRAY[NULL]::int[] AS a FROM (SELECT id FROM items WHERE id = 1) t
+SELECT '{a0eebc999c0b4ef8bb6d6bb9bd380a11}'::uuid IN ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11')
+SELECT tableoid, age(xmin) >= 0 FROM pg_namespace WHERE nspname = 'public'
+SELECT name || to_json(id) AS a, jsonb_build_object('a', id) || jsonb_build_object('b', 2) = '{"a": 1, "b": 2}' AS b FROM items WHERE id = 1

@@ -242,6 +242,14 @@ class Checks(unittest.TestCase):
     def test_parameters_without_types(self):
         self.assertEqual(self.rows("SELECT substr('abcd', %s, %s), %s * interval '1 day'", "2", "2", "3"), [("bc", timedelta(3))])
 
+    def test_intervals_as_rails_asks_for_them(self):
+        for text in [*VALUES["interval"], "-00:00:00.25", "-14 mons 3 days -01:02:03"]:
+            results = []
+            for connection in (self.ours, self.oracle):
+                connection.execute("SET intervalstyle = iso_8601")
+                results.append(connection.pgconn.exec_params(b"SELECT $1", [text.encode()], [1186]).get_value(0, 0))
+            self.assertEqual(*results)
+
     def test_postgres_fdw(self):
         job = self.ours.info
         with self.oracle.transaction(force_rollback=True):

@@ -183,7 +183,7 @@ pub async fn readers_answer_through_changes(ns: Namespace) -> Result<()> {
     job.ready_within("Running", secs(180)).await?;
     client.order(3).await?;
     ensure!(client.psql("SHOW INDEXES").await?.contains("by_total"), "the reader lacks the new index");
-    ns.cluster().kill_in_pod(&job.incarnation().await?.0, "tiderace")?;
+    ns.cluster().kill_in_pod(&pod(&job, "shop-0").await?.metadata.uid.context("no uid")?, "tiderace")?;
     client.order(4).await?;
     ensure!(busy.try_wait()?.is_none(), "a query has failed");
     busy.kill().and_then(|()| busy.wait())?;

@@ -148,7 +148,8 @@ impl Context {
     ) -> Result<Option<Value>, kube::Error> {
         let [version, kind, name] =
             [&object["apiVersion"], &object["kind"], &object["metadata"]["name"]].map(|text| text.as_str().unwrap_or_default());
-        let found = self.api(version, kind, &job.namespace).get_opt(name).await?;
+        let api = self.api(version, kind, &job.namespace);
+        let found = existing(api.get(name).await)?;
         let (metadata, stored) = found.map(|found| (found.metadata, found.data)).unzip();
         if let Some(problem) = metadata.as_ref().and_then(|metadata| foreign_metadata(metadata, kind, &job.uid)) {
             changes.warnings.extend(is_wanted.then_some(problem));
@@ -156,7 +157,7 @@ impl Context {
         }
         if !is_wanted {
             changes.remove(job, version, kind, metadata);
-        } else if kind != "PodMonitor" || self.api(version, kind, &job.namespace).get_metadata_opt(&job.name).await?.is_some() {
+        } else if kind != "PodMonitor" || existing(api.get(&job.name).await)?.is_some() {
             // A cluster without PodMonitors has none for the workers either.
             let is_scaled = stored.as_ref().is_some_and(|stored| stored["spec"]["replicas"] != object["spec"]["replicas"]);
             changes.compare(job, object, metadata.filter(|_| !is_scaled).map(|metadata| (metadata, Contents::new())));
@@ -228,6 +229,14 @@ impl Context {
             gone(deleted.map(drop)).or_else(at(format!("deleting the {kind} {name}")))?;
         }
         Ok(())
+    }
+}
+
+/// Unlike `get_opt`, it also takes a kind that the cluster lacks for a missing object.
+fn existing<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        answer => answer.map(Some),
     }
 }
 

@@ -99,6 +99,9 @@ impl State {
             if set["spec"]["template"].is_null() || !set["metadata"]["deletionTimestamp"].is_null() {
                 continue; // a test's, of somebody else; or it is done with
             }
+            if set["metadata"]["labels"]["app.kubernetes.io/component"] == "reader" {
+                continue; // only workers are simulated
+            }
             let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
             for ordinal in 0..replicas.max(PODS_MAX) {
                 self.tend_set_pod(&set, &("pods".to_owned(), key.1.clone(), format!("{}-{ordinal}", key.2)), ordinal < replicas);

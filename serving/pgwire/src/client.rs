@@ -18,6 +18,7 @@ use crate::slots::Slot;
 use crate::sql::command::{Command, Name, Source, Target};
 use crate::sql::parser::parse_one;
 use crate::subscribe::Changes;
+use crate::values::types;
 
 /// Counts as a connection.
 pub struct Client {
@@ -58,9 +59,13 @@ fn source(sql: &str) -> crate::error::Result<Source> {
     }
 }
 
-/// A number keeps its own type, as a cast could round it.
+/// A number or a timestamp keeps its own type, as a cast could round it.
 fn declared(parameters: &[ScalarValue]) -> Vec<Option<DataType>> {
-    parameters.iter().map(|value| Some(value.data_type()).filter(DataType::is_numeric)).collect()
+    let own = |value: &ScalarValue| match value.data_type() {
+        time @ DataType::Timestamp(..) => Some(types::storage(&types::of_data_type(&time))),
+        other => Some(other).filter(DataType::is_numeric),
+    };
+    parameters.iter().map(own).collect()
 }
 
 impl Client {

@@ -9,6 +9,9 @@ use tiderace_base::error::{Code, Diagnostic};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
+/// Drivers know this message and its routine, and prepare the statement again.
+pub(crate) const OUTDATED_PLAN: &str = "cached plan must not change result type";
+
 #[derive(Debug)]
 pub(crate) struct Error {
     pub diagnostic: Diagnostic,
@@ -60,6 +63,7 @@ impl Error {
         let fields = [(b'S', severity), (b'V', severity), (b'C', self.state), (b'M', &message)]
             .into_iter()
             .chain(self.diagnostic.hint.as_deref().map(|hint| (b'H', hint)))
+            .chain((self.diagnostic.message == OUTDATED_PLAN).then_some((b'R', "RevalidateCachedQuery")))
             .chain(position.as_deref().map(|position| (b'P', position)));
         // A NUL from a row would end the field early.
         ErrorResponse::new(fields.map(|(kind, text)| (kind, text.replace('\0', "\\0"))).collect())

@@ -108,15 +108,19 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
     loop {
         let change = tokio::select! {
             biased;
-            change = subscription.next() => change?,
+            change = subscription.next() => change,
+            // Nothing more is ready. This too is pending if only the task's turn has ended.
+            () = tokio::task::coop::consume_budget(), if !chunk.is_empty() => {
+                send(sender, std::mem::take(&mut chunk)).await?;
+                continue;
+            }
             _ = heartbeat.tick() => {
                 send(sender, ":\n\n".to_owned()).await?;
                 continue;
             }
         };
         match change {
-            // A progress always follows, and shares a packet with the last rows.
-            Some(Change::Rows { time, rows, diffs }) => {
+            Ok(Some(Change::Rows { time, rows, diffs })) => {
                 let rows = with_interval_texts(&rows).map_err(Diagnostic::internal)?;
                 let known = writer.take().map_or_else(|| RecordWriter::new(rows.schema_ref(), JsonOptions::default()), Ok)?;
                 let (cells, mut object) = (known.cells(&rows)?, String::new());
@@ -132,12 +136,11 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
                 }
                 writer = Some(known);
             }
-            Some(Change::Progress { time, token }) => {
+            Ok(Some(Change::Progress { time, token })) => {
                 let id = token.map(|token| format!("id: {token}\n")).unwrap_or_default();
                 let _infallible = write!(chunk, "event: progress\n{id}data: {{\"time\":{time}}}\n\n");
-                send(sender, std::mem::take(&mut chunk)).await?;
             }
-            None => return Ok(()),
+            end => return send(sender, chunk).await.and(end.map(drop).map_err(Error::from)),
         }
     }
 }

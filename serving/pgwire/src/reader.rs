@@ -18,7 +18,7 @@ use crate::catalog::interpreter::{Assignment, Interpreted, is_about_catalog};
 use crate::catalog::scope::QueryScope;
 use crate::catalog::{Catalog, show};
 use crate::cursor::Cursor;
-use crate::error::{Error, Result};
+use crate::error::{Error, OUTDATED_PLAN, Result};
 use crate::job::{Run, run_ended};
 use crate::lease::Lease;
 use crate::limits::{COLUMNS_MAX, WRITE_WAIT};
@@ -118,9 +118,7 @@ impl Reader {
         if !self.is_current(description) && description.interpreted.is_none() {
             let renewed = self.describe(source, &Vec::from_iter(description.parameters.iter().cloned().map(Some))).await?;
             if renewed.fields != description.fields {
-                // Drivers know this message, and prepare the statement again.
-                return Err(Error::new(Code::Unsupported, "cached plan must not change result type")
-                    .hint("the view was edited; prepare the statement again"));
+                return Err(Error::new(Code::Unsupported, OUTDATED_PLAN).hint("the view was edited; prepare the statement again"));
             }
             *description = renewed;
         }

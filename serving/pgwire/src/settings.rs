@@ -9,6 +9,7 @@ use tiderace_views::{Read, WriteToken};
 
 use crate::error::{Error, Result};
 use crate::limits::{NAME_BYTES_MAX, SNAPSHOT_TIMEOUT, STATEMENT_TIMEOUT};
+use crate::values::Style;
 
 /// Clients choose their catalog queries by it.
 pub(crate) const SERVER_VERSION: &str = concat!("15.0 (Tiderace ", env!("CARGO_PKG_VERSION"), ")");
@@ -56,7 +57,7 @@ const DEFINITIONS: &[(&str, &str, Values)] = &[
     ("idle_in_transaction_session_timeout", "0", Values::Any),
     ("idle_session_timeout", "0", Values::Fixed(&[])),
     ("integer_datetimes", "on", Values::Fixed(&[])),
-    ("IntervalStyle", "postgres", Values::Fixed(&[])),
+    ("IntervalStyle", "postgres", Values::OneOf(&["postgres", "iso_8601"])),
     // Nothing waits for a lock.
     ("lock_timeout", "0", Values::Any),
     ("max_identifier_length", "63", Values::Fixed(&[])),
@@ -148,6 +149,10 @@ impl Settings {
 
     pub fn zone(&self) -> Zone {
         parse_zone(self.get("TimeZone")).unwrap_or_default()
+    }
+
+    pub fn style(&self) -> Style {
+        Style { zone: self.zone(), has_iso_intervals: self.get("IntervalStyle") == "iso_8601" }
     }
 
     pub fn read(&self) -> Read {

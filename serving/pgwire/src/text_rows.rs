@@ -43,7 +43,7 @@ impl Server {
         let columns = cursor.columns.iter().map(|column| (column.name.clone(), column.is_numeric())).collect();
         let (mut result, mut bytes_left) = (TextRows { columns, ..TextRows::default() }, TEXT_BYTES_MAX);
         while let Some(batch) = cursor.next(usize::MAX).await? {
-            let mut encoder = RowEncoder::new(&batch, &cursor.columns, &Formats::default(), reader.catalog.settings.zone())?;
+            let mut encoder = RowEncoder::new(&batch, &cursor.columns, &Formats::default(), reader.catalog.settings.style())?;
             for row in 0..batch.num_rows() {
                 match text_row(&mut encoder, row, batch.num_columns(), &mut bytes_left)? {
                     Some(row) if result.rows.len() < rows_max => result.rows.push(row),

@@ -19,6 +19,8 @@ use crate::store::{Entry, Read, Snapshot, Step, Store, decoded};
 
 /// How long a token may be ahead of the views, as when it comes from another reader.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
+/// How long a view's first token waits for its log, which the next epoch begins. A stalled job still answers.
+const LOG_WAIT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 20 });
 /// Older views may be those of a reader that has lost its job.
 const STALE_AGE: Duration = Duration::from_secs(4);
 
@@ -119,6 +121,9 @@ impl Subscription {
         let (time, digest, scan) = (snapshot.time, store.content(&snapshot, view)?.digest, Scan::of_changes(Vec::new()));
         let shared_time = Arc::new(AtomicU64::new(time));
         store.with_history(read, view, |history| history.add_subscriber(&shared_time));
+        let mut updates = store.published.subscribe();
+        let is_stored = updates.wait_for(|published| read == Read::Latest || !published.lacks_log[view] || published.has_ended);
+        drop(tokio::time::timeout(LOG_WAIT, is_stored).await);
         let reads_all_changes = filter.as_ref().is_none_or(|filter| filter.changes == [with_prefix(&[])]);
         let mut this =
             Self { store, view, read, filter, reads_all_changes, time, digest, shared_time, phase: Phase::Progress, scan };
@@ -164,6 +169,12 @@ impl Subscription {
             } else {
                 ahead
             });
+        }
+        let (start, digest) = updates.borrow().timeline(self.read).histories[self.view].start();
+        // No history is needed for a time in which the rows have not changed.
+        if self.time < start && self.token(self.time, digest) == token {
+            (self.time, self.digest) = (start, digest);
+            return Ok(());
         }
         self.digest = self.digest_at(self.time)?;
         if self.token(self.time, self.digest) != token {
@@ -323,7 +334,7 @@ impl Subscription {
     }
 
     fn expired(&self) -> Diagnostic {
-        self.gone(&format!("its changes after time {} are no longer kept", self.time))
+        self.gone(&format!("its changes after time {} are no longer kept, or it has other columns now", self.time))
     }
 
     fn gone(&self, reason: &str) -> Diagnostic {

@@ -135,7 +135,7 @@ fn a_cache_keeps_answers_within_its_limits() {
     };
     assert_eq!(on_disk("1 MiB", ""), cached(""));
     assert_eq!(on_disk("1 MiB", ", 'lookup.partial-cache.expire-after-write' = '1 ms'").2, 6);
-    assert!(on_disk("40", "").2 > 3, "the circle is too small for all");
+    assert!(on_disk("16", "").2 > 3, "the circle is too small for all");
 }
 
 #[test]

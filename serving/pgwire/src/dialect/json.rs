@@ -1,10 +1,11 @@
 //! PostgreSQL's JSON functions. `jsonb` is the same as `json`.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListBuilder, StringViewBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListBuilder, StringViewArray, StringViewBuilder};
 use arrow::datatypes::Field;
 use datafusion::logical_expr::Volatility;
 use pgwire::api::Type;
@@ -22,7 +23,7 @@ use crate::values::types;
 
 /// Of one call of `@>` on a batch, which cannot be interrupted.
 const COMPARISONS_MAX: usize = 10_000_000;
-/// `@>` parses its operands into trees that are many times as large.
+/// Compared values are parsed into trees that are many times as large.
 const COMPARED_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn function(name: &str) -> Option<Function> {
@@ -34,12 +35,23 @@ pub(super) fn function(name: &str) -> Option<Function> {
         "json_typeof" => (Type::TEXT, 1..=1, type_names),
         "json_array_length" => (Type::INT4, 1..=1, |input| {
             let length = |text: &str| Ok(parse::<Vec<serde::de::IgnoredAny>>(text)?.len() as i32);
-            Ok(Arc::new(input.texts(0)?.iter().map(|text| text.map(length).transpose()).collect::<Result<Int32Array>>()?))
+            Ok(Arc::new(documents(input, 0)?.iter().map(|text| text.map(length).transpose()).collect::<Result<Int32Array>>()?))
         }),
         "json_extract_path" => (Type::JSON, 2..=100, |input| extract(input, false)),
         "json_extract_path_text" => (Type::TEXT, 2..=100, |input| extract(input, true)),
         "json_elements" => (Type::TEXT_ARRAY, 1..=1, |input| elements(input, false)),
         "json_elements_text" => (Type::TEXT_ARRAY, 1..=1, |input| elements(input, true)),
+        "json_compare" => (Type::INT4, 2..=2, |input| {
+            let (left, right) = (documents(input, 0)?, documents(input, 1)?);
+            let order = |(a, b)| Ok(compare(&tree(a)?, &tree(b)?) as i32);
+            Ok(Arc::new(left.iter().zip(&right).map(|(a, b)| a.zip(b).map(order).transpose()).collect::<Result<Int32Array>>()?))
+        }),
+        "json_merge" => {
+            let function = Function::new(types::field(name, &Type::JSON), Volatility::Immutable, merge).taking(2..=2);
+            return Some(
+                function.returning(|fields| types::field("merged", if is_json(&fields[0]) { &Type::JSON } else { &Type::TEXT })),
+            );
+        }
         "json_includes" => (Type::BOOL, 2..=2, includes),
         _ => return None,
     };
@@ -49,6 +61,15 @@ pub(super) fn function(name: &str) -> Option<Function> {
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T> {
     serde_json::from_str(text)
         .map_err(|error| Error::new(Code::InvalidCast, format!("unexpected JSON: {:.200}", error.to_string())))
+}
+
+/// An argument as text; a row, a map or an array as JSON.
+fn documents(input: &Input, at: usize) -> Result<StringViewArray> {
+    if !input.arrays[at].data_type().is_nested() {
+        return input.texts(at);
+    }
+    let only = Input { arrays: vec![input.arrays[at].clone()], fields: vec![input.fields[at].clone()], rows: input.rows };
+    Ok(write(&only, ["", "", ""])?.as_string_view().clone())
 }
 
 /// Writes the arguments between `open` and `close`. `link` follows the first of each pair.
@@ -61,9 +82,10 @@ fn write(input: &Input, [open, link, close]: [&str; 3]) -> Result<ArrayRef> {
             return Err(Error::new(Code::InvalidArgument, "a JSON object needs keys that are not NULL, each with a value"));
         }
         let field = Field::new("argument", array.data_type().clone(), true);
-        let documents =
-            array.as_string_view_opt().filter(|_| !is_key && types::of_field(&input.fields[at]) == Type::JSON).cloned();
-        cells::check_type(&field, true)?;
+        let documents = array.as_string_view_opt().filter(|_| !is_key && is_json(&input.fields[at])).cloned();
+        let unfit =
+            |_| Error::unsupported(format!("the type of argument {} in a JSON function", at + 1)).hint("cast it to json or text");
+        cells::check_type(&field, true).map_err(unfit)?;
         Ok((Cells::new(&field, &array)?, documents))
     };
     let columns = (0..input.arrays.len()).map(column).collect::<Result<Vec<_>>>()?;
@@ -95,7 +117,7 @@ fn concatenate(input: &Input) -> Result<ArrayRef> {
 }
 
 fn type_names(input: &Input) -> Result<ArrayRef> {
-    let texts = input.texts(0)?;
+    let texts = documents(input, 0)?;
     input.build(|row, out| {
         let Some(text) = cell(&texts, row) else { return Ok(false) };
         out.push_str(match parse::<&RawValue>(text)?.get().as_bytes()[0] {
@@ -126,7 +148,7 @@ fn extract(input: &Input, is_text: bool) -> Result<ArrayRef> {
         let index: isize = key.parse().ok()?;
         items.get(if index < 0 { items.len() } else { 0 }.checked_add_signed(index)?).copied()
     }
-    let columns = (0..input.arrays.len()).map(|at| input.texts(at)).collect::<Result<Vec<_>>>()?;
+    let columns = (0..input.arrays.len()).map(|at| documents(input, at)).collect::<Result<Vec<_>>>()?;
     input.build(|row, out| {
         let Some(document) = cell(&columns[0], row) else { return Ok(false) };
         let found = columns[1..].iter().try_fold(parse(document)?, |value, keys| step(value, cell(keys, row)?));
@@ -136,7 +158,7 @@ fn extract(input: &Input, is_text: bool) -> Result<ArrayRef> {
 
 fn elements(input: &Input, is_text: bool) -> Result<ArrayRef> {
     let (mut lists, mut bytes) = (ListBuilder::new(StringViewBuilder::new()), 0);
-    for text in &input.texts(0)? {
+    for text in &documents(input, 0)? {
         // An element of two bytes takes 16.
         bytes += 8 * text.map_or(0, str::len);
         check_length(bytes)?;
@@ -145,6 +167,51 @@ fn elements(input: &Input, is_text: bool) -> Result<ArrayRef> {
         );
     }
     Ok(Arc::new(lists.finish()))
+}
+
+fn is_json(field: &Field) -> bool {
+    types::of_field(field) == Type::JSON
+}
+
+/// `||`, which after a text appends.
+fn merge(input: &Input) -> Result<ArrayRef> {
+    let (left, right) = (documents(input, 0)?, documents(input, 1)?);
+    input.build(|row, out| {
+        let Some((a, b)) = cell(&left, row).zip(cell(&right, row)) else { return Ok(false) };
+        let items = |text| parse::<Vec<&RawValue>>(text).or_else(|_| parse(text).map(|one| vec![one]));
+        let merged = match [a, b].map(parse::<BTreeMap<String, &RawValue>>) {
+            _ if !is_json(&input.fields[0]) => Ok([a, b].concat()),
+            [Ok(a), Ok(b)] => serde_json::to_string(&BTreeMap::from_iter(a.into_iter().chain(b))),
+            _ => serde_json::to_string(&[items(a)?, items(b)?].concat()),
+        };
+        Ok(merged.map(|text| *out = text).is_ok())
+    })
+}
+
+fn too_large() -> Error {
+    Error::limit(format!("JSON is compared up to {COMPARED_BYTES_MAX} bytes and {COMPARISONS_MAX} steps"), "compare a part of it")
+}
+
+fn tree(text: &str) -> Result<Value> {
+    if text.len() > COMPARED_BYTES_MAX { Err(too_large()) } else { parse(text) }
+}
+
+/// By kind, then by size, then by content.
+fn compare(a: &Value, b: &Value) -> Ordering {
+    let kind = |value: &Value| [value.is_object(), value.is_array(), value.is_boolean(), value.is_number(), value.is_string()];
+    match (a, b) {
+        (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => {
+            a.as_f64().partial_cmp(&b.as_f64()).unwrap_or(Ordering::Equal)
+        }
+        (Value::Number(a), Value::Number(b)) => a.as_i128().cmp(&b.as_i128()),
+        (Value::Array(a), Value::Array(b)) => {
+            a.iter().zip(b).map(|(a, b)| compare(a, b)).fold(a.len().cmp(&b.len()), Ordering::then)
+        }
+        (Value::Object(a), Value::Object(b)) => {
+            a.iter().zip(b).map(|(a, b)| a.0.cmp(b.0).then(compare(a.1, b.1))).fold(a.len().cmp(&b.len()), Ordering::then)
+        }
+        _ => (kind(a), a.as_bool(), a.as_str()).cmp(&(kind(b), b.as_bool(), b.as_str())),
+    }
 }
 
 fn includes(input: &Input) -> Result<ArrayRef> {
@@ -158,18 +225,10 @@ fn includes(input: &Input) -> Result<ArrayRef> {
             (Value::Array(whole), Value::Array(part)) => {
                 part.iter().all(|part| whole.iter().any(|whole| has(whole, part, count)))
             }
-            (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => a.as_f64() == b.as_f64(),
-            _ => whole == part,
+            _ => compare(whole, part).is_eq(),
         }
     }
-    let too_large = || {
-        Error::limit(
-            format!("@> takes JSON of up to {COMPARED_BYTES_MAX} bytes, and {COMPARISONS_MAX} comparisons"),
-            "compare a part of it",
-        )
-    };
-    let tree = |text: &str| if text.len() > COMPARED_BYTES_MAX { Err(too_large()) } else { parse::<Value>(text) };
-    let (wholes, parts, mut count) = (input.texts(0)?, input.texts(1)?, 0);
+    let (wholes, parts, mut count) = (documents(input, 0)?, documents(input, 1)?, 0);
     let mut test = |(whole, part)| {
         let (whole, part) = (tree(whole)?, tree(part)?);
         let part = if whole.is_array() && !part.is_array() && !part.is_object() { Value::Array(vec![part]) } else { part };

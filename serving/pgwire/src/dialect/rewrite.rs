@@ -14,7 +14,7 @@ use tiderace_planner::plan::served::column_name;
 use tiderace_planner::sql::TideraceDialect;
 
 use super::rows::{FindView, Names, Tables};
-use super::series;
+use super::{json, series};
 use crate::error::{Error, Result};
 use crate::limits::COLUMNS_MAX;
 use crate::values::types;
@@ -112,6 +112,18 @@ impl VisitorMut for Rewriter<'_> {
         ControlFlow::Continue(())
     }
 
+    /// An array would not know that its elements are JSON.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+        if let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr
+            && plain_name(name).ends_with("to_json")
+            && let [Expr::Function(inner)] = &mut expressions(&mut list.args)[..]
+            && last(&inner.name) == "array_agg"
+        {
+            inner.name = Ident::new("json_agg").into();
+        }
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
         let replaced = match expr {
             Expr::Function(call) => self.function(call),
@@ -162,6 +174,7 @@ impl Rewriter<'_> {
                 substring_from.iter_mut().chain(substring_for).for_each(|bound| declare(bound, "BIGINT"));
                 None
             }
+            Expr::InList { expr, list, .. } => self.spell_uuids([&mut **expr].into_iter().chain(list).collect()),
             Expr::Case { conditions, else_result, .. } => {
                 let has_json = conditions.iter().map(|branch| &branch.result).chain(else_result.as_deref()).any(is_json);
                 has_json.then(|| cast(take(expr), "JSON"))
@@ -189,7 +202,7 @@ impl Rewriter<'_> {
         let function = match types::named(&to.to_string())? {
             Type::UUID => "uuid_in",
             // A cast would keep the mark of a UUID.
-            Type::TEXT | Type::VARCHAR if matches!(value, Expr::Function(call) if last(&call.name) == "uuid_in") => "lower",
+            Type::TEXT | Type::VARCHAR if is_uuid(value) => "lower",
             Type::REGCLASS => {
                 if is_name {
                     "to_regclass"
@@ -220,17 +233,56 @@ impl Rewriter<'_> {
         {
             *operator = op;
         }
+        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
         let has_json = [&*left, right].into_iter().any(|side| is_json(side) || is_document(side));
         match operator {
-            BinaryOperator::PGOverlap => Some(self.call("array_has_any", vec![take(left), take(right)])),
-            BinaryOperator::AtArrow if has_json => Some(self.call("json_includes", vec![take(left), take(right)])),
-            BinaryOperator::ArrowAt if has_json => Some(self.call("json_includes", vec![take(right), take(left)])),
+            BinaryOperator::PGOverlap => {
+                let present = self.call("array_compact", vec![take(left)]);
+                Some(self.call("array_has_any", vec![present, take(right)]))
+            }
+            BinaryOperator::AtArrow if has_json => Some(self.json_call("json_includes", [left, right])),
+            BinaryOperator::ArrowAt if has_json => Some(self.json_call("json_includes", [right, left])),
+            BinaryOperator::StringConcat if is_jsonb(left) && is_document(right) || is_jsonb(right) && text(left).is_none() => {
+                Some(self.json_call("json_merge", [left, right]))
+            }
+            Eq | NotEq | Lt | LtEq | Gt | GtEq if is_jsonb(left) || is_jsonb(right) => {
+                (*left, *right) =
+                    (self.json_call("json_compare", [&mut *left, right]), Expr::value(Value::Number("0".to_owned(), false)));
+                None
+            }
+            Eq | NotEq | Lt | LtEq | Gt | GtEq => self.spell_uuids(vec![left, right]),
             BinaryOperator::Multiply if is_interval(left) || is_interval(right) => {
                 [left, right].into_iter().for_each(|factor| declare(factor, "DOUBLE PRECISION"));
                 None
             }
             _ => None,
         }
+    }
+
+    /// A constant that is compared with a UUID is one too.
+    fn spell_uuids(&mut self, compared: Vec<&mut Expr>) -> Option<Expr> {
+        let has_uuid = compared.iter().any(|one| is_uuid(one));
+        for constant in compared.into_iter().filter(|one| has_uuid && matches!(one, Expr::Value(_))) {
+            *constant = self.call("uuid_in", vec![take(constant)]);
+        }
+        None
+    }
+
+    /// Takes an argument of a JSON function. The planner would give the result of `->` a type of its own.
+    fn document(&mut self, expr: &mut Expr) -> Expr {
+        match expr {
+            Expr::Nested(inner) => self.document(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::Arrow, right } => {
+                self.json_call("json_extract_path", [&mut **left, right])
+            }
+            Expr::BinaryOp { op: BinaryOperator::HashArrow, .. } => cast(take(expr), "JSON"),
+            _ => take(expr),
+        }
+    }
+
+    fn json_call<'e>(&mut self, name: &str, arguments: impl IntoIterator<Item = &'e mut Expr>) -> Expr {
+        let arguments = arguments.into_iter().map(|argument| self.document(argument)).collect();
+        self.call(name, arguments)
     }
 
     fn function(&mut self, call: &mut Function) -> Result<Option<Expr>> {
@@ -245,10 +297,9 @@ impl Rewriter<'_> {
             || matches!(&*name, "json_agg" | "json_object_agg" | "json_build_object" | "json_build_array")
         {
             args.iter_mut().try_for_each(|argument| self.write_out_row(argument))?;
-            // The planner gives these a type of its own.
-            let is_part =
-                |one: &&mut Expr| matches!(one, Expr::BinaryOp { op: BinaryOperator::Arrow | BinaryOperator::HashArrow, .. });
-            expressions(args).into_iter().filter(is_part).for_each(|part| *part = cast(take(part), "JSON"));
+        }
+        if name.ends_with("to_json") || name.ends_with("_agg") && name.starts_with("json") || json::function(&name).is_some() {
+            expressions(args).into_iter().for_each(|argument| *argument = self.document(argument));
         }
         let mut arguments = expressions(args);
         for (_, at) in INTEGER_ARGUMENTS.iter().filter(|(names, _)| names.split(' ').any(|known| known == name)) {
@@ -283,7 +334,7 @@ impl Rewriter<'_> {
             ("generate_series", [_, _, step]) => declare_step(step).then_some(series::NAME)?,
             _ => return None,
         };
-        Some(self.call(function, arguments.into_iter().map(take).collect()))
+        Some(self.json_call(function, arguments))
     }
 
     /// Replaces the name of a table by an object of its columns.
@@ -393,6 +444,14 @@ fn text(expr: &Expr) -> Option<&str> {
     if let Value::SingleQuotedString(text) = &literal.value { Some(text) } else { None }
 }
 
+fn is_uuid(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(call) if last(&call.name) == "uuid_in")
+}
+
+fn is_jsonb(expr: &Expr) -> bool {
+    matches!(expr, Expr::Cast { data_type: DataType::JSONB, .. }) || matches!(expr, Expr::Function(_)) && is_json(expr)
+}
+
 fn is_interval(expr: &Expr) -> bool {
     matches!(expr, Expr::Interval(_) | Expr::Cast { data_type: DataType::Interval { .. }, .. })
 }
@@ -407,6 +466,9 @@ fn is_document(expr: &Expr) -> bool {
 fn is_json(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) => is_json(inner),
+        Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) if last(name) == "json_merge" => {
+            matches!(list.args.first(), Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(first))) if is_json(first))
+        }
         Expr::Function(call) => JSON_RESULTS.contains(&&*last(&call.name)),
         Expr::Subquery(query) => {
             matches!(query.body.as_select().map(|select| &select.projection[..]), Some([SelectItem::UnnamedExpr(only)]) if is_json(only))

@@ -118,7 +118,7 @@ fn uuids(input: &Input, _: Zone) -> Result<ArrayRef> {
     let texts = input.texts(0)?;
     input.build(|row, out| {
         let Some(text) = cell(&texts, row) else { return Ok(false) };
-        let uuid = uuid::Uuid::parse_str(text)
+        let uuid = uuid::Uuid::parse_str(&text.trim_matches(['{', '}']).replace('-', ""))
             .map_err(|_| Error::new(Code::InvalidCast, format!("'{text:.80}' is not a valid uuid")))?;
         out.push_str(uuid.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer()));
         Ok(true)

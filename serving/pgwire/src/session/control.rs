@@ -121,6 +121,7 @@ impl Session<'_> {
     }
 
     fn replace_settings(&mut self, settings: Settings) {
+        self.has_set = true;
         self.undo.get_or_insert(std::mem::replace(&mut self.reader.catalog.settings, settings));
     }
 }

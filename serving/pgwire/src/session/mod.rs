@@ -34,6 +34,8 @@ pub(crate) struct Session<'a> {
     initial: Settings,
     /// The values of [`REPORTED`] that the client knows.
     reported: [Option<String>; REPORTED.len()],
+    /// Whether they may have changed, or may yet when the transaction ends.
+    has_set: bool,
     status: TransactionStatus,
     /// The settings to restore on a rollback, if the transaction has changed any.
     undo: Option<Settings>,
@@ -49,6 +51,7 @@ impl<'a> Session<'a> {
             initial: reader.catalog.settings.clone(),
             reader,
             reported: Default::default(),
+            has_set: true,
             status: TransactionStatus::Idle,
             undo: None,
             savepoints: Vec::new(),
@@ -164,12 +167,13 @@ impl<'a> Session<'a> {
         if self.status == TransactionStatus::Idle {
             self.end_transaction();
         }
-        for (name, known) in REPORTED.into_iter().zip(&mut self.reported) {
+        for (name, known) in REPORTED.into_iter().zip(&mut self.reported).filter(|_| self.has_set) {
             let value = self.reader.catalog.settings.get(name);
             if known.as_deref() != Some(value) {
                 self.wire.send(ParameterStatus::new(name.to_owned(), known.insert(value.to_owned()).clone()))?;
             }
         }
+        self.has_set &= self.status != TransactionStatus::Idle;
         self.wire.send(ReadyForQuery::new(self.status))?;
         self.wire.flush().await
     }

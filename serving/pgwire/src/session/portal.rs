@@ -142,7 +142,7 @@ impl Session<'_> {
     }
 
     fn transfer<'a>(&'a mut self, output: Output, formats: &'a Formats) -> Transfer<'a> {
-        Transfer { zone: self.settings().zone(), wire: self.wire, output, formats, rows_max: None, wait: None }
+        Transfer { style: self.settings().style(), wire: self.wire, output, formats, rows_max: None, wait: None }
     }
 }
 

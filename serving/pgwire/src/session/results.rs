@@ -5,10 +5,10 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use pgwire::messages::copy::MESSAGE_TYPE_BYTE_COPY_DATA;
 use pgwire::messages::data::MESSAGE_TYPE_BYTE_DATA_ROW;
-use tiderace_base::time::Zone;
 
 use crate::cursor::Cursor;
 use crate::error::Result;
+use crate::values::Style;
 use crate::values::rows::{Column, Formats, RowEncoder};
 use crate::wire::Wire;
 
@@ -28,7 +28,7 @@ pub(super) struct Transfer<'a> {
     pub wire: &'a mut Wire,
     pub output: Output,
     pub formats: &'a Formats,
-    pub zone: Zone,
+    pub style: Style,
     /// With a limit, a subscription also stops once it has sent rows and no more are ready.
     pub rows_max: Option<usize>,
     /// How long a subscription waits for its first row.
@@ -67,7 +67,7 @@ impl Transfer<'_> {
     }
 
     async fn send(&mut self, batch: &RecordBatch, columns: &[Column]) -> Result<()> {
-        let mut encoder = RowEncoder::new(batch, columns, self.formats, self.zone)?;
+        let mut encoder = RowEncoder::new(batch, columns, self.formats, self.style)?;
         for row in 0..batch.num_rows() {
             match self.output {
                 Output::Rows => self.wire.send_row(MESSAGE_TYPE_BYTE_DATA_ROW, encoder.data_row(row)?),

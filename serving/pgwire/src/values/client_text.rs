@@ -4,12 +4,13 @@ use arrow::array::{ArrayRef, StringViewArray, StringViewBuilder};
 use tiderace_base::error::Code;
 use tiderace_base::time::Zone;
 
-use super::encode::Encoder;
+use super::encode::{Encoder, Style};
 use super::types;
 use crate::error::{Error, Result};
 
 pub(crate) fn texts(values: &ArrayRef, zone: Zone) -> Result<StringViewArray> {
-    let mut encoder = Encoder::new(values, &types::of_data_type(values.data_type()), false, zone)?;
+    let mut encoder =
+        Encoder::new(values, &types::of_data_type(values.data_type()), false, Style { zone, has_iso_intervals: false })?;
     let (mut texts, mut text) = (StringViewBuilder::with_capacity(values.len()), Vec::new());
     for row in 0..values.len() {
         if encoder.is_null(row) {

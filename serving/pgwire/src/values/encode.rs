@@ -24,23 +24,36 @@ use crate::limits::ROW_BYTES_MAX;
 /// Appends the value of a row, which isn't NULL. Fails if the format can't express it.
 type Writer = Box<dyn FnMut(usize, &mut Vec<u8>) -> io::Result<()> + Send + Sync>;
 
+/// The settings that decide the text of a value.
+#[derive(Clone, Copy)]
+pub(crate) struct Style {
+    pub zone: Zone,
+    pub has_iso_intervals: bool,
+}
+
+impl Style {
+    fn interval_writer(self) -> fn(i32, i32, i64, &mut Vec<u8>) -> io::Result<()> {
+        if self.has_iso_intervals { time::write_iso_interval } else { time::write_interval }
+    }
+}
+
 pub(super) struct Encoder {
     nulls: Option<NullBuffer>,
     pub write: Writer,
 }
 
 impl Encoder {
-    pub fn new(array: &ArrayRef, pg_type: &Type, is_binary: bool, zone: Zone) -> Result<Self> {
+    pub fn new(array: &ArrayRef, pg_type: &Type, is_binary: bool, style: Style) -> Result<Self> {
         let write = match (types::element(pg_type), array.data_type()) {
-            (Some(element), _) => list(array, element, is_binary, zone)?,
+            (Some(element), _) => list(array, element, is_binary, style)?,
             (_, nested) if nested.is_nested() => json(array)?,
             (_, DataType::Duration(_)) => {
                 let array = types::cast(array, &DataType::Duration(TimeUnit::Microsecond))?;
-                let write = if is_binary { binary_interval } else { time::write_interval };
+                let write = if is_binary { binary_interval } else { style.interval_writer() };
                 each::<DurationMicrosecondType>(&array, move |us, out| write(0, (us / DAY_US) as i32, us % DAY_US, out))
             }
             _ if is_binary => binary(&types::cast(array, &types::storage(pg_type))?, pg_type),
-            _ => text(&types::cast(array, &types::storage(pg_type))?, pg_type, zone),
+            _ => text(&types::cast(array, &types::storage(pg_type))?, pg_type, style),
         };
         Ok(Self { nulls: array.logical_nulls(), write })
     }
@@ -74,7 +87,7 @@ fn each<T: ArrowPrimitiveType>(
     Box::new(move |row, out| write(values[row], out))
 }
 
-fn text(array: &ArrayRef, pg_type: &Type, zone: Zone) -> Writer {
+fn text(array: &ArrayRef, pg_type: &Type, style: Style) -> Writer {
     match *pg_type {
         Type::BOOL => booleans(array, *b"ft"),
         Type::INT2 => each::<Int16Type>(array, |value, out| write!(out, "{value}")),
@@ -85,8 +98,10 @@ fn text(array: &ArrayRef, pg_type: &Type, zone: Zone) -> Writer {
         Type::DATE => each::<Date32Type>(array, time::write_date),
         Type::TIME => each::<Time64MicrosecondType>(array, time::write_time),
         Type::TIMESTAMP => each::<TimestampMicrosecondType>(array, |us, out| time::write_timestamp(us, None, out)),
-        Type::TIMESTAMPTZ => each::<TimestampMicrosecondType>(array, move |us, out| time::write_timestamp(us, Some(zone), out)),
-        Type::INTERVAL => intervals(array, time::write_interval),
+        Type::TIMESTAMPTZ => {
+            each::<TimestampMicrosecondType>(array, move |us, out| time::write_timestamp(us, Some(style.zone), out))
+        }
+        Type::INTERVAL => intervals(array, style.interval_writer()),
         Type::BYTEA => byte_strings(array, |bytes, out| {
             out.extend(br"\x");
             out.extend(
@@ -202,10 +217,10 @@ fn json(array: &ArrayRef) -> Result<Writer> {
     }))
 }
 
-fn list(array: &ArrayRef, element: &Type, is_binary: bool, zone: Zone) -> Result<Writer> {
+fn list(array: &ArrayRef, element: &Type, is_binary: bool, style: Style) -> Result<Writer> {
     let array = types::cast(array, &DataType::new_list(types::storage(element), true))?;
     let offsets = array.as_list::<i32>().offsets().clone();
-    let mut items = Encoder::new(array.as_list::<i32>().values(), element, is_binary, zone)?;
+    let mut items = Encoder::new(array.as_list::<i32>().values(), element, is_binary, style)?;
     let (oid, mut scratch) = (element.oid(), Vec::new());
     Ok(Box::new(move |row, out| {
         let range = offsets[row] as usize..offsets[row + 1] as usize;

@@ -7,3 +7,5 @@ pub(crate) mod parameters;
 pub(crate) mod rows;
 mod time;
 pub(crate) mod types;
+
+pub(crate) use encode::Style;

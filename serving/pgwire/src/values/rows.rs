@@ -9,8 +9,8 @@ use bytes::BufMut;
 use pgwire::api::Type;
 use pgwire::messages::data::{FieldDescription, RowDescription};
 use tiderace_base::error::Code;
-use tiderace_base::time::Zone;
 
+use super::Style;
 use super::encode::{Encoder, check_size, write_quoted};
 use super::types;
 use crate::error::{Error, Result};
@@ -79,9 +79,9 @@ pub(crate) struct RowEncoder {
 }
 
 impl RowEncoder {
-    pub fn new(batch: &RecordBatch, columns: &[Column], formats: &Formats, zone: Zone) -> Result<Self> {
+    pub fn new(batch: &RecordBatch, columns: &[Column], formats: &Formats, style: Style) -> Result<Self> {
         let pairs = batch.columns().iter().zip(columns).enumerate();
-        let columns = pairs.map(|(index, (array, column))| Encoder::new(array, &column.pg_type, formats.is_binary(index), zone));
+        let columns = pairs.map(|(index, (array, column))| Encoder::new(array, &column.pg_type, formats.is_binary(index), style));
         Ok(Self { columns: columns.collect::<Result<_>>()?, row: Vec::new(), value: Vec::new() })
     }
 

@@ -109,3 +109,15 @@ pub(super) fn parse_interval(text: &str) -> Option<IntervalMonthDayNano> {
     let units = parse_interval_month_day_nano(&units.replace([',', '+'], "")).ok()?;
     units.checked_add(IntervalMonthDayNano::new(0, 0, us.checked_mul(1000)?))
 }
+
+pub(super) fn write_iso_interval(months: i32, days: i32, us: i64, out: &mut Vec<u8>) -> io::Result<()> {
+    let parts = |all: &[(f64, char)]| {
+        String::from_iter(all.iter().filter(|(count, _)| *count != 0.0).map(|(count, unit)| format!("{count}{unit}")))
+    };
+    let (minutes, seconds) = (us / 60_000_000, (us % 60_000_000) as f64 / 1e6);
+    let date = parts(&[((months / 12).into(), 'Y'), ((months % 12).into(), 'M'), (days.into(), 'D')]);
+    match parts(&[((minutes / 60) as f64, 'H'), ((minutes % 60) as f64, 'M'), (seconds, 'S')]) {
+        time if !time.is_empty() => write!(out, "P{date}T{time}"),
+        _ => write!(out, "P{}", if date.is_empty() { "T0S" } else { &date }),
+    }
+}

@@ -1,4 +1,4 @@
-//! `SELECT columns FROM view WHERE a = $1 AND b = $2 [LIMIT n]`, where an order starts with exactly these columns. It runs
+//! `SELECT columns FROM view [WHERE a = $1 AND b = $2] [LIMIT n]`, where an order starts with exactly these columns. It runs
 //! without planning.
 
 use std::sync::Arc;
@@ -29,11 +29,13 @@ pub(super) struct Lookup {
 impl Lookup {
     pub fn of(plan: &LogicalPlan) -> Option<Self> {
         let (LogicalPlan::Projection(projection), limit) = below_limit(plan)? else { return None };
-        let LogicalPlan::Filter(filter) = &*projection.input else { return None };
-        let (table, schema) = (whole_view(&filter.input)?, filter.input.schema());
+        let (input, conditions) = match &*projection.input {
+            LogicalPlan::Filter(filter) => (&filter.input, split_conjunction(&filter.predicate)),
+            _ => (&projection.input, Vec::new()),
+        };
+        let (table, schema) = (whole_view(input)?, input.schema());
         let columns: Vec<usize> = projection.expr.iter().map(|expr| column_of(expr, schema)).collect::<Option<_>>()?;
-        let equalities: Vec<_> =
-            split_conjunction(&filter.predicate).into_iter().map(|expr| equality(expr, schema)).collect::<Option<_>>()?;
+        let equalities: Vec<_> = conditions.into_iter().map(|expr| equality(expr, schema)).collect::<Option<_>>()?;
         let (order, key) = table.orders().iter().enumerate().find_map(|(at, order)| {
             let leading = order.columns.get(..equalities.len())?.iter();
             let key = leading.map(|column| equalities.iter().find(|(compared, _)| compared == column).cloned());
@@ -43,6 +45,10 @@ impl Lookup {
         Some(Self { table, order, key, decoder, limit })
     }
 
+    pub fn has_key(&self) -> bool {
+        !self.key.is_empty()
+    }
+
     /// `None` if a value needs the planner's rules for NULLs or for other types.
     pub fn reader(&self, snapshot: &Snapshot, parameters: &[ScalarValue]) -> Option<Reader> {
         let (schema, mut prefix) = (self.table.schema(), Vec::new());
@@ -50,7 +56,9 @@ impl Lookup {
             let value = operand.as_literal().or_else(|| parameters.get(parameter_index(operand)?))?;
             prefix.extend(key_of(value, schema.field(*column))?);
         }
-        self.table.count_lookup();
+        if self.has_key() {
+            self.table.count_lookup();
+        }
         Some(Reader {
             store: self.table.store.clone(),
             snapshot: snapshot.clone(),

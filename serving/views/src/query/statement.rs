@@ -97,7 +97,7 @@ impl Statement {
     /// Whether it only fetches rows by a key or an index, which needs no planning.
     #[must_use]
     pub fn is_lookup(&self) -> bool {
-        self.0.lookup.is_some() && self.1.is_none()
+        self.0.lookup.as_ref().is_some_and(Lookup::has_key) && self.1.is_none()
     }
 
     /// Runs the query. The parameters are cast to their types.
@@ -107,7 +107,7 @@ impl Statement {
             Ok(values) => values,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
-        let rows = match self.0.lookup.as_ref().filter(|_| self.is_lookup()).and_then(|lookup| lookup.reader(snapshot, &values)) {
+        let rows = match self.0.lookup.as_ref().filter(|_| self.1.is_none()).and_then(|lookup| lookup.reader(snapshot, &values)) {
             Some(reader) => reader.into_stream(usize::MAX),
             None => self
                 .0

@@ -52,7 +52,15 @@ impl Block {
     }
 
     pub fn entries(&self) -> impl ExactSizeIterator<Item = Entry<'_>> {
-        (0..self.len()).map(|at| (self.row(at), self.weight(at)))
+        self.entries_from(0)
+    }
+
+    pub fn entries_from(&self, first: usize) -> impl ExactSizeIterator<Item = Entry<'_>> {
+        let (head, rows) = self.bytes.split_at(self.rows_start as usize);
+        let (ends, weights) = head[HEADER_BYTES..].split_at(4 * self.len());
+        let end = |at: usize| u32::from_le_bytes(ends.as_chunks().0[at]) as usize;
+        let weight = |at: usize| weights.as_chunks().0.get(at).map_or(1, |weight| i64::from_le_bytes(*weight));
+        (first..self.len()).map(move |at| (&rows[at.checked_sub(1).map_or(0, end)..end(at)], weight(at)))
     }
 
     /// The number of rows below `key`.

@@ -59,7 +59,6 @@ impl History {
 
     /// Without `changes` it begins anew.
     pub fn advance(&mut self, time: u64, changes: Option<Arc<Run>>, digest: u64) {
-        self.last_followed = self.followed_at();
         match changes {
             Some(changes) => self.push(Step::new(time, changes, digest)),
             None => self.restart(time, digest),

@@ -60,17 +60,18 @@ impl Logs {
         Ok(())
     }
 
-    /// What earlier runs have left of `views`, by their numbers. Removes all other logs.
+    /// What earlier runs have left of `views`, by their numbers. Removes all other logs, and those without recent subscribers.
     pub fn load(&mut self, views: &[ViewInfo], space: &Arc<Space>) -> io::Result<BTreeMap<usize, Past>> {
         let (paths, mut found) = (Vec::from_iter(views.iter().map(|view| self.path(view.identity()))), BTreeMap::new());
         if self.folder.exists() {
             self.lock()?;
             for entry in fs::read_dir(&self.folder)? {
                 let path = entry?.path();
-                match paths.iter().position(|known| *known == path).and_then(|view| Some((view, read(&path, space)?))) {
-                    Some((view, past)) => drop(found.insert(view, past)),
-                    None => fs::remove_file(path)?,
+                let past = paths.iter().position(|known| *known == path).and_then(|view| Some((view, read(&path, space)?)));
+                if !past.as_ref().is_some_and(|(_, past)| past.history.is_followed()) {
+                    fs::remove_file(path)?;
                 }
+                found.extend(past);
             }
         }
         Ok(found)
@@ -152,5 +153,5 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
             history.drop_oldest();
         }
     }
-    (has_rows && history.is_followed()).then_some(Past { rows, history })
+    has_rows.then_some(Past { rows, history })
 }

@@ -44,7 +44,12 @@ impl<'a> Sum<'a> {
         }
         heads.sort_unstable_by(order);
         let (is_bounded, mut is_alone) = (range != ALL, false);
-        while let Some(row) = heads.first().map(Cursor::row).filter(|row| !is_bounded || is_inside(row)) {
+        while let [first, others @ ..] = &mut heads[..] {
+            // Rows that are before those of all other runs need no comparisons.
+            if !first.pass_block(|last| is_inside(last) && others.first().is_none_or(|next| last < next.row()), &mut takes) {
+                return Ok(Some(first.row().to_vec()));
+            }
+            let Some(row) = Some(heads[0].row()).filter(|row| !is_bounded || is_inside(row)) else { break };
             let equal = if is_alone { 1 } else { 1 + heads[1..].iter().take_while(|other| other.row() == row).count() };
             let weight = heads[..equal].iter().map(Cursor::weight).fold(0, i64::wrapping_add);
             if weight != 0 && !takes((row, weight)) {

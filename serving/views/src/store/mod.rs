@@ -64,6 +64,8 @@ pub(crate) struct Published {
     timelines: [Timeline; 2],
     /// Why each view is no longer served.
     pub stopped: Vec<Option<Diagnostic>>,
+    /// For each view, whether a committed subscriber must wait until it has a log.
+    pub lacks_log: Vec<bool>,
     pub lacks_checkpoints: bool,
     pub has_ended: bool,
 }
@@ -113,13 +115,20 @@ fn timelines(views: usize) -> [Timeline; 2] {
 impl Store {
     pub fn new(infos: Vec<ViewInfo>, space: Arc<Space>) -> Result<Self> {
         let (timelines, stopped) = (timelines(infos.len()), vec![None; infos.len()]);
+        let lacks_log = vec![space.options.log_folder.is_some(); infos.len()];
         let orders: Vec<_> = infos.iter().map(orders).collect::<Result<_>>()?;
         let decoder = |order: &Order| order.decoder(&Vec::from_iter(0..order.columns.len()));
         Ok(Self {
             decoders: orders.iter().map(|orders| orders.iter().map(decoder).collect()).collect::<Result<_>>()?,
             orders,
             counters: infos.iter().map(|_| Counters::default()).collect(),
-            published: watch::Sender::new(Published { timelines, stopped, lacks_checkpoints: false, has_ended: false }),
+            published: watch::Sender::new(Published {
+                timelines,
+                stopped,
+                lacks_log,
+                lacks_checkpoints: false,
+                has_ended: false,
+            }),
             decoded: DecodedSteps::default(),
             infos,
             space,
@@ -193,6 +202,9 @@ impl Store {
 
     /// Waits for the first version for a while, and then for one with `writes` for as long as it takes.
     pub async fn snapshot(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
+        if let Some(outcome) = self.try_snapshot(&self.published.borrow(), read).filter(|_| writes.is_empty()) {
+            return outcome;
+        }
         let mut updates = self.published.subscribe();
         let loading = |_| {
             let awaited = if read == Read::Latest { "finished its first epoch" } else { "completed a checkpoint" };

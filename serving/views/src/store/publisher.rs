@@ -61,8 +61,10 @@ impl Publisher {
                 before = Some(past.rows);
                 self.store.with_history(read, view, |history| *history = past.history);
             }
-            let ((time, digest), is_followed) =
-                self.store.with_history(read, view, |history| (history.end(), history.is_followed()));
+            let ((time, digest), is_followed) = self.store.with_history(read, view, |history| {
+                history.last_followed = history.followed_at();
+                (history.end(), history.is_followed())
+            });
             match before {
                 Some(_) if digest == after.digest && time <= head.time => {}
                 Some(before) if time.max(previous.time) < head.time => {
@@ -118,9 +120,11 @@ impl Publisher {
         let followed_at =
             store.with_history(Read::Committed, view, |history| history.is_followed().then(|| history.followed_at()));
         let Some(followed_at) = followed_at.filter(|_| !self.failed_logs.contains_key(&view)) else {
-            return if logs.has(identity) {
-                logs.remove(identity)
-            };
+            if logs.has(identity) {
+                logs.remove(identity);
+                store.published.send_modify(|published| published.lacks_log[view] = true);
+            }
+            return;
         };
         let step = changes.map(|changes| Step::new(head.time, changes.clone(), content.digest));
         if !step.is_some_and(|step| logs.append(identity, &step, followed_at).unwrap_or(false)) {
@@ -153,6 +157,7 @@ impl Publisher {
             logs.remove(self.identities[view]);
             self.failed_logs.insert(view, Instant::now());
         }
+        self.store.published.send_modify(|published| published.lacks_log[view] = false);
     }
 
     /// Takes the oldest versions from their readers while memory is short.

@@ -85,7 +85,7 @@ impl Run {
     pub fn seek(&self, key: &[u8], is_backward: bool, sign: i64) -> Result<Option<Cursor<'_>>> {
         let Some(number) = self.find(key) else { return Ok(None) };
         let block = self.block(number)?;
-        let mut cursor = Cursor { run: self, number, at: block.rank(key), block, sign };
+        let mut cursor = Cursor { run: self, number, at: block.rank(key), block, sign, is_new_block: !is_backward };
         let has_row = !is_backward && cursor.at < cursor.block.len() || cursor.advance(is_backward)?;
         Ok(has_row.then_some(cursor))
     }
@@ -175,6 +175,7 @@ pub(crate) struct Cursor<'a> {
     block: Cow<'a, Block>,
     at: usize,
     sign: i64,
+    is_new_block: bool,
 }
 
 impl Cursor<'_> {
@@ -188,6 +189,20 @@ impl Cursor<'_> {
         self.block.weight(self.at).wrapping_mul(self.sign)
     }
 
+    /// Once for each block whose last row `is_clear`: passes all but that row to `takes`, until it declines one.
+    #[inline]
+    pub fn pass_block(&mut self, is_clear: impl FnOnce(&[u8]) -> bool, mut takes: impl FnMut(Entry<'_>) -> bool) -> bool {
+        let (block, last) = (&*self.block, self.block.len() - 1);
+        if std::mem::take(&mut self.is_new_block) && is_clear(block.row(last)) {
+            let mut rest = block.entries_from(self.at).take(last - self.at);
+            self.at = rest
+                .position(|(row, weight)| !takes((row, weight.wrapping_mul(self.sign))))
+                .map_or(last, |taken| self.at + taken);
+            return self.at == last;
+        }
+        true
+    }
+
     /// Returns whether there is another row.
     #[inline]
     pub fn advance(&mut self, is_backward: bool) -> Result<bool> {
@@ -198,7 +213,7 @@ impl Cursor<'_> {
             if self.number >= self.run.slots.len() {
                 return Ok(false);
             }
-            self.block = self.run.block(self.number)?;
+            (self.block, self.is_new_block) = (self.run.block(self.number)?, !is_backward);
             self.at = if is_backward { self.block.len() - 1 } else { 0 };
         }
         Ok(true)

@@ -60,6 +60,12 @@ fn libraries_pass_their_checks() {
 }
 
 #[test]
+fn superset_makes_a_dataset_and_a_chart() {
+    let (folder, job) = start(1);
+    run_client("superset", &job, &[folder.path().to_str().unwrap()]);
+}
+
+#[test]
 fn psql_describes_the_job() {
     let (_folder, job) = start(1);
     let cases = [

@@ -156,6 +156,8 @@ fn a_committed_subscription_resumes_after_a_restart_on_other_cores() {
     };
     let (job, mut ids) = (start(BANK, "--cores=1"), Vec::new());
     let token = follow(&mut until("a subscription", || subscribe(&job, "")), &mut ids, |_| true);
+    drop(job);
+    let job = start(BANK, "--cores=2");
     job.await_rows(&format!("SET tiderace.read = committed; SELECT count(*) > {} FROM journal", ids.len() + 200), &["t"]);
     drop(job);
 

@@ -16,6 +16,9 @@ use crate::catalog::definitions::Definition;
 use crate::catalog::value::{Row, Value};
 use crate::error::{Error, Result};
 
+/// Each table has them, but `*` leaves them out.
+pub(super) const SYSTEM_COLUMNS: [(&str, Type); 2] = [("tableoid", Type::OID), ("xmin", Type::XID)];
+
 /// One loop.
 pub(super) struct Join {
     input: Input,
@@ -203,9 +206,11 @@ impl Binder {
         }
         let table = Definition::find(schema.as_deref(), &name)
             .ok_or_else(|| Error::new(Code::UnknownView, "not a table of the catalog"))?;
-        let columns = table.columns.iter().map(|(name, pg_type, _)| ((*name).to_owned(), pg_type.clone())).collect();
+        let columns = table.columns.iter().map(|(name, pg_type, _)| (*name, pg_type.clone())).chain(SYSTEM_COLUMNS);
+        let columns = columns.map(|(name, pg_type)| (name.to_owned(), pg_type)).collect();
         let rows = move |state: &mut State| {
-            let rows = crate::catalog::rows(&state.objects, table);
+            let whole = |row: Row| row.iter().cloned().chain([table.oid.into(), 1.into()]).collect();
+            let rows = Vec::from_iter(crate::catalog::rows(&state.objects, table).into_iter().map(whole));
             state.charge(rows.len() * table.columns.len() * size_of::<Value>()).map(|()| rows)
         };
         self.relation(|_| Ok((columns, Rc::new(rows))))

@@ -26,6 +26,7 @@ impl Binder {
                 let formatted = |_: &mut State, all: &[Value]| Ok(format(&Vec::from_iter(all.iter().map(Value::text)))?.into());
                 return Ok(Scalar::call(Type::TEXT, self.cast_all(all, &[Type::TEXT])?, formatted));
             }
+            ("age", [Kind::Number]) => (Type::INT4, |_| some(0)),
             ("coalesce", [_, ..]) => {
                 let (pg_type, all) = self.unify(all)?;
                 let is_found = |value: &Result<Value>| !matches!(value, Ok(Value::Null));

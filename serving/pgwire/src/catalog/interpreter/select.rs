@@ -107,6 +107,7 @@ impl Binder {
         for table in self.scope.tables.iter().filter(|table| wanted.as_ref().is_none_or(|name| *name == table.name)) {
             let shown =
                 table.columns.iter().enumerate().filter(|(_, (name, _))| wanted.is_some() || !table.hidden.contains(name));
+            let shown = shown.filter(|(_, (name, _))| from::SYSTEM_COLUMNS.iter().all(|(system, _)| system != name));
             all.extend(shown.map(|(at, (name, pg_type))| (name.clone(), Scalar::column(pg_type.clone(), table.slot, at))));
         }
         if all.is_empty() { Err(unsupported(item)) } else { self.count_columns(all.len()).map(|()| all) }

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 /// It has a planning thread, and cannot be canceled.
 const TIME_MAX: Duration = Duration::from_secs(10);
 /// All rows and values that it builds, whether or not it keeps them.
-const BYTES_MAX: usize = 64 << 20;
+const BYTES_MAX: usize = 32 << 20;
 pub(super) const VALUE_BYTES_MAX: usize = 256 << 10;
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 const PATTERNS_MAX: usize = 16;

@@ -85,6 +85,16 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
     }
 }
 
+#[tokio::test]
+async fn without_a_history_a_token_resumes_only_over_the_same_rows() {
+    let run =
+        |rows, checkpoint| restore(Options::new(MEMORY_BYTES), &Model::from_iter(numbered(0..rows, 0, 1)), checkpoint).views;
+    let mut subscriber = Default::default();
+    resume(&run(3, 1), &mut subscriber, usize::MAX).await;
+    assert!(run(3, 9).subscribe_at("v", subscriber.0.clone()).await.is_ok());
+    assert!(run(4, 9).subscribe_at("v", subscriber.0).await.is_err());
+}
+
 fn ready_bytes(stream: &mut ReplicaStream) -> Vec<u8> {
     std::iter::from_fn(|| stream.next().now_or_never()).flat_map(Result::unwrap).collect()
 }

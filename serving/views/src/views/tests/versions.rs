@@ -191,6 +191,6 @@ async fn an_epoch_that_exceeds_the_history_reaches_those_who_wait_for_it() {
         job.views.store.end(Ok(()));
         assert_eq!(follow(subscription, Model::new()).await.pop().unwrap().2, Model::from_iter(burst));
         job.epoch(&[], &[]);
-        assert_eq!(job.views.store.published.borrow().timeline(read).histories[1].bytes(), 0);
+        assert_eq!(job.views.store.published.borrow().timeline(read).histories[1].memory_bytes(), 0);
     }
 }

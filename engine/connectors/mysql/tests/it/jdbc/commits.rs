@@ -52,7 +52,7 @@ impl Sink {
         };
         let sink = tiderace_mysql::register(Connectors::default()).connector("jdbc").unwrap().spec().sink.unwrap()(&table)?;
         let mut run = run.clone();
-        run.checkpoints.as_mut().unwrap().folder.push(table.name);
+        run.checkpoints.iter_mut().for_each(|checkpoints| checkpoints.folder.push(table.name));
         sink.planned().begin(&run).map(|()| Self(sink))
     }
 
