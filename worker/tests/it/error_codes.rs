@@ -301,7 +301,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::ReadOnly, Elsewhere("worker/tests/it/serving/clients.rs", "TR-6002")),
     (Code::ClientLimit, Elsewhere("worker/tests/it/serving/clients.rs", "TR-6003")),
     (Code::QueryCanceled, Elsewhere("worker/tests/it/serving/clients.rs", "TR-6004")),
-    (Code::ViewNotServed, Elsewhere("worker/tests/it/serving/views.rs", "the_job_goes_on_when_a_view_outgrows_the_memory")),
+    (Code::ViewNotServed, Elsewhere("serving/views/src/views/tests/limits.rs", "the_largest_view_stops_being_served")),
     (
         Code::HistoryGone,
         Elsewhere("serving/views/src/views/tests/limits.rs", "slow_readers_get_errors_and_the_view_stays_served"),

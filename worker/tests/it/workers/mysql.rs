@@ -73,7 +73,7 @@ fn sinks_equal_the_batch_answer_after_kills() {
     let Some(server) = Server::start() else { return };
     server.sql(
         "USE shop; CREATE TABLE t (id INT PRIMARY KEY, k INT, v BIGINT); GRANT ALL ON shop.* TO reader;
-         CREATE TABLE targets (target VARCHAR(20), id INT, v BIGINT, PRIMARY KEY (target, id))",
+         CREATE TABLE targets (target VARCHAR(20) COLLATE utf8mb4_0900_bin, id INT, v BIGINT, PRIMARY KEY (target, id))",
     );
     let (mut job, mut answers) = (format!("{FAST_CHECKPOINTS} {}", server.table("t", "id INT, k INT, v BIGINT", "")), Vec::new());
     for (sink, options) in [("once", ""), ("buffered", ", 'sink.buffer-flush.interval' = '50 ms'")] {

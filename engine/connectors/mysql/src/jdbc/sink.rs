@@ -151,8 +151,9 @@ impl PlannedSink for Sink {
                 "cannot write {} at least once: the collation {collation} of the key's column '{name}' takes different keys for one",
                 settings.table
             );
-            return Err(Diagnostic::new(Code::Unsupported, message)
-                .hint("remove 'sink.delivery-guarantee', or alter the column to the collation utf8mb4_0900_bin"));
+            return Err(Diagnostic::new(Code::Unsupported, message).hint(
+                "remove 'sink.delivery-guarantee' and 'sink.buffer-flush.*', or give the column the collation utf8mb4_0900_bin",
+            ));
         }
         for Column { name, collation, .. } in merging.filter(|column| !column.collation.ends_with("_bin")) {
             tracing::warn!(
