@@ -238,6 +238,10 @@ impl Names<'_> {
             (*select, scope.joined) = done;
             has_using = false;
         }
+        let tables = scope.relations.iter().map(|one| Some((one.name.as_ref()?, one.columns.as_ref())));
+        if has_using && let Some(tables) = tables.collect::<Option<Vec<_>>>() {
+            using::choose_sides(select, &tables);
+        }
         self.scopes.push(scope);
         self.clause(&mut select.selection, true);
         self.clause(&mut select.projection, true);

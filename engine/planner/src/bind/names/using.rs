@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
-    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Select, SelectItem, TableAlias, TableFactor,
-    TableWithJoins, VisitMut, WildcardAdditionalOptions,
+    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, ReplaceSelectElement, ReplaceSelectItem, Select,
+    SelectItem, TableAlias, TableFactor, TableWithJoins, VisitMut, WildcardAdditionalOptions,
 };
 
 use crate::parse::{names, walk};
@@ -63,18 +63,11 @@ pub(crate) fn relations(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
 }
 
 /// `select` without USING and NATURAL, and the columns of its FROM. `tables`: name and columns of each relation of its FROM.
-/// `None` leaves it to the planner, which reports the error.
+/// `None` leaves it to [`choose_sides`] and the planner, which reports any error.
 pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)], is_batch: bool) -> Option<(Select, Vec<Column>)> {
     let mut select = select.clone();
-    let mut tables = tables.iter().map(|(table, columns)| {
-        let value = |name: &str| Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]);
-        columns.iter().map(|name| Column { name: name.clone(), value: value(name), is_common: false }).collect::<Vec<_>>()
-    });
-    let (mut from, mut all) = (std::mem::take(&mut select.from), Vec::new());
-    for item in &mut from {
-        all.extend(columns_of(item, &mut tables, is_batch)?);
-    }
-    let item = |column: &Column| SelectItem::ExprWithAlias { expr: column.value.clone(), alias: quoted(&column.name) };
+    let mut from = std::mem::take(&mut select.from);
+    let all = all_columns(&mut from, tables, is_batch)?;
     for old in std::mem::take(&mut select.projection) {
         match &old {
             SelectItem::Wildcard(more) if *more != WildcardAdditionalOptions::default() => return None,
@@ -85,6 +78,59 @@ pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)], i
     }
     resolve_common(&mut select, &all);
     Some((Select { from, ..select }, all))
+}
+
+/// Where USING stays, the planner would take a common column from either side, even from one that an outer join pads with NULL.
+/// `tables` is as for [`written_out`], but columns may be unknown.
+pub(crate) fn choose_sides(select: &mut Select, tables: &[(&String, Option<&Vec<String>>)]) -> Option<()> {
+    let (mut from, mut listed, mut is_outer) = (select.from.clone(), Vec::new(), false);
+    for join in from.iter_mut().flat_map(|from| &mut from.joins) {
+        let (on, outer) = constraint(&mut join.join_operator)?;
+        is_outer |= outer.contains(&true) && matches!(on, JoinConstraint::Using(_) | JoinConstraint::Natural);
+        match on {
+            JoinConstraint::Using(columns) => {
+                listed.extend(columns.iter().filter_map(names::last_ident).map(|name| name.value.clone()))
+            }
+            JoinConstraint::Natural if tables.iter().any(|(_, columns)| columns.is_none()) => return None,
+            _ => {}
+        }
+    }
+    listed.sort();
+    listed.dedup();
+    let tables = Vec::from_iter(tables.iter().map(|(name, columns)| (*name, columns.unwrap_or(&listed))));
+    let all = all_columns(&mut from, &tables, false).filter(|_| is_outer)?;
+    let from = std::mem::take(&mut select.from);
+    // For `*` it takes the table whose name sorts first.
+    let first = tables.iter().map(|(name, _)| *name).min();
+    let is_taken = |value: &Expr| matches!(value, Expr::CompoundIdentifier(path) if Some(&path[0].value) == first);
+    let replacements = all.iter().filter(|column| column.is_common && !is_taken(&column.value)).map(|column| {
+        Box::new(ReplaceSelectElement { expr: column.value.clone(), column_name: quoted(&column.name), as_keyword: true })
+    });
+    for old in &mut select.projection {
+        match old {
+            SelectItem::Wildcard(more) if replacements.clone().next().is_some() => {
+                more.opt_replace.get_or_insert(ReplaceSelectItem { items: Vec::new() }).items.extend(replacements.clone())
+            }
+            SelectItem::UnnamedExpr(expr) if let Some(column) = common(expr, &all) => *old = item(column),
+            _ => {}
+        }
+    }
+    resolve_common(select, &all);
+    select.from = from;
+    Some(())
+}
+
+fn item(column: &Column) -> SelectItem {
+    SelectItem::ExprWithAlias { expr: column.value.clone(), alias: quoted(&column.name) }
+}
+
+/// Also replaces USING and NATURAL in `from` by ON.
+fn all_columns(from: &mut [TableWithJoins], tables: &[(&String, &Vec<String>)], is_batch: bool) -> Option<Vec<Column>> {
+    let mut tables = tables.iter().map(|(table, columns)| {
+        let value = |name: &str| Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]);
+        columns.iter().map(|name| Column { name: name.clone(), value: value(name), is_common: false }).collect::<Vec<_>>()
+    });
+    from.iter_mut().map(|item| columns_of(item, &mut tables, is_batch)).collect::<Option<Vec<_>>>().map(|all| all.concat())
 }
 
 fn columns_of(from: &mut TableWithJoins, tables: &mut dyn Iterator<Item = Vec<Column>>, is_batch: bool) -> Option<Vec<Column>> {
