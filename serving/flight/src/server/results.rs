@@ -36,11 +36,12 @@ impl Output {
     async fn send_rows(&self, rows: RecordBatch) -> Result<()> {
         let mut unsent = vec![rows];
         while let Some(rows) = unsent.pop() {
-            let (data, half) = (ipc::batch_data(&rows)?, rows.num_rows() / 2);
-            if data.body.len() <= MESSAGE_BYTES_MAX || half == 0 {
+            let (data, count) = (ipc::batch_data(&rows)?, rows.num_rows());
+            if data.body.len() <= MESSAGE_BYTES_MAX || count < 2 {
                 self.send(data).await?;
             } else {
-                unsent.extend([rows.slice(half, rows.num_rows() - half), rows.slice(0, half)]);
+                let step = count.div_ceil(data.body.len() / MESSAGE_BYTES);
+                unsent.extend((0..count).step_by(step).rev().map(|first| rows.slice(first, step.min(count - first))));
             }
         }
         Ok(())
