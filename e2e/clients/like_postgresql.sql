@@ -65,3 +65,12 @@ SELECT ARRAY[id] && '{1,5}' AS a, ARRAY[name] @> '{"item 1"}' AS b, ARRAY[id, NU
 SELECT DISTINCT ARRAY[j] AS a FROM (VALUES ('10'::jsonb), ('9'), ('9.0')) v (j) ORDER BY 1
 SELECT id, row_number() OVER (), lag(id) OVER (), count(*) OVER () FROM (SELECT id FROM items WHERE id < 7 ORDER BY id % 3, price DESC) t ORDER BY 1
 SELECT * FROM generate_series('2024-10-26 02:30'::timestamptz, '2024-10-29'::timestamptz, '1 day')
+SELECT id, b.*, to_jsonb(b) FROM (SELECT id FROM items WHERE id < 4) a LEFT JOIN (SELECT nullif(id, 1) AS k FROM items WHERE id < 3) b ON a.id = coalesce(k, 1) ORDER BY 1
+WITH a (x) AS (VALUES (NULL), (2::int8), (3)), b (y) AS (VALUES (NULL), (2::int8), (4)) SELECT *, to_jsonb(a) AS l, row_to_json(b.*) AS r FROM a FULL JOIN b ON coalesce(x, 0) = coalesce(y, 0) ORDER BY x, y
+SELECT *, to_jsonb(p) FROM items a LEFT JOIN LATERAL (SELECT nullif(b.id, 3000) AS k FROM items b WHERE b.id = a.id + 2999) p ON true WHERE a.id < 3 ORDER BY 1
+SELECT *, to_jsonb(items) FROM (VALUES (1), (0)) v (id) LEFT JOIN items USING (id) ORDER BY 1
+SELECT id, row_number() OVER (), rank() OVER (), count(*) OVER () AS n FROM (SELECT id FROM items WHERE id < 7 ORDER BY id % 3, price DESC) t ORDER BY 1
+SELECT array_agg(id), string_agg(name, ',' ORDER BY name), string_agg(name, '') > '' AS b FROM (SELECT id, name FROM items WHERE id < 5 ORDER BY id DESC) t
+SELECT array_remove(a, NULL) AS b, array_remove(a, '1.0') AS c, array_remove(a, '[ 2 ]'::jsonb) AS d FROM (VALUES (1, ARRAY['1'::jsonb, NULL, '[2]', '1']), (2, NULL), (3, ARRAY['1'::jsonb])) v (n, a) ORDER BY n
+SELECT to_json(id) || '1' AS a FROM items WHERE id = 1
+SELECT * FROM (VALUES (0), (1)) v LEFT JOIN (SELECT id AS column1, name FROM items) i USING (column1) ORDER BY 1

@@ -242,7 +242,14 @@ class Checks(unittest.TestCase):
     def test_json_parameters_stay_json(self):
         document = psycopg.types.json.Jsonb({"b": [1]})
         self.assertEqual(self.rows("SELECT json_build_array(%s), %s -> %s", document, document, "b"), [([{"b": [1]}], [1])])
-        self.assertEqual(self.rows("SELECT json_build_object('a', 1) || %s", '{"b": 2}'), [({"a": 1, "b": 2},)])
+        self.assertEqual(self.rows("SELECT json_build_object('a', 1) || %s", document), [({"a": 1, "b": [1]},)])
+        self.assertEqual(self.rows("SELECT to_json(1) || %s", " m"), [("1 m",)])
+
+    def test_buckets_of_huge_numbers_do_not_overflow(self):
+        self.assertEqual(self.rows("SELECT width_bucket(6e307::float8, 0, 1e308::float8, 4)"), [(3,)])
+
+    def test_a_row_holds_json_as_text(self):
+        self.assertEqual(self.rows("SELECT named_struct('j', to_json(id)) FROM items WHERE id = 1"), [({"j": "1"},)])
 
     def test_series_and_arrays_take_parameters(self):
         days = [datetime(2024, 1, day) for day in (1, 2)]
@@ -255,6 +262,9 @@ class Checks(unittest.TestCase):
             "SELECT row_to_json(t) FROM (SELECT a.id, b.id FROM items a JOIN items b ON b.id = a.id + 1) t",
             "SELECT jsonb_agg(DISTINCT to_jsonb(id) ORDER BY to_jsonb(id)) FROM items",
             "SELECT id FROM (SELECT id, to_jsonb(id) AS j FROM items) t ORDER BY (j, id)",
+            "SELECT to_json(r) FROM (SELECT ROW(id, to_jsonb(id)) AS r FROM items) t",
+            "SELECT DISTINCT ROW(id, to_jsonb(id)) FROM items",
+            "SELECT array_agg(id ORDER BY ROW(to_jsonb(id), id)) FROM items",
             "SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY to_jsonb(id)) FROM items",
         ]:
             self.assertRaisesRegex(psycopg.Error, "distinct names|JSON", self.rows, sql)

@@ -12,7 +12,7 @@ use sqlparser::ast::{
 use tiderace_base::error::Code;
 use tiderace_planner::plan::served::column_name;
 
-use super::rows::{FindView, Names, Tables, are_optional};
+use super::rows::{FindView, Names, Table, add_marker, factors};
 use super::series;
 use super::syntax::{cast, declare, declare_keys, is_interval, parser, take};
 use crate::error::{Error, Result};
@@ -34,8 +34,6 @@ pub(crate) fn rewrite(query: &mut Query, views: FindView<'_>, parameters: &[Opti
         names: Names { views, named: Vec::new() },
         parameters,
         scopes: Vec::new(),
-        optional: Vec::new(),
-        elements: Vec::new(),
         calls: BTreeSet::new(),
         columns: 0,
     };
@@ -55,14 +53,17 @@ struct Rewriter<'a> {
     names: Names<'a>,
     /// As the client has declared them.
     parameters: &'a [Option<Type>],
-    scopes: Vec<Tables>,
-    /// For each table of each scope, whether an outer join may leave it without a row.
-    optional: Vec<Vec<bool>>,
-    /// For each scope, its calls of `json_array_elements`: the table and its column.
-    elements: Vec<Vec<(Ident, Ident)>>,
+    scopes: Vec<Scope>,
     calls: BTreeSet<String>,
     /// How many were written out for whole rows.
     columns: usize,
+}
+
+/// The FROM clause of a SELECT.
+struct Scope {
+    tables: Vec<Table>,
+    /// Its calls of `json_array_elements`: the table and its column.
+    elements: Vec<(Ident, Ident)>,
 }
 
 impl VisitorMut for Rewriter<'_> {
@@ -79,13 +80,8 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
-        self.scopes.push(self.names.tables(select));
-        self.optional.push(are_optional(select));
-        let factors = select
-            .from
-            .iter_mut()
-            .flat_map(|from| [&mut from.relation].into_iter().chain(from.joins.iter_mut().map(|join| &mut join.relation)));
-        self.elements.push(factors.filter_map(name_elements).collect());
+        self.scopes
+            .push(Scope { tables: self.names.tables(select), elements: factors(select).filter_map(name_elements).collect() });
         // A name that is replaced still names its column.
         for item in &mut select.projection {
             if let SelectItem::UnnamedExpr(expr @ Expr::Identifier(_)) = item
@@ -97,10 +93,12 @@ impl VisitorMut for Rewriter<'_> {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_select(&mut self, _: &mut Select) -> ControlFlow<Error> {
-        self.scopes.pop();
-        self.optional.pop();
-        self.elements.pop();
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
+        for (position, table) in self.scopes.pop().into_iter().flat_map(|scope| scope.tables).enumerate() {
+            if table.marker.is_some_and(|marker| add_marker(select, position, &marker).is_none()) {
+                return ControlFlow::Break(Error::unsupported("the whole row of this table").hint("use json_build_object"));
+            }
+        }
         ControlFlow::Continue(())
     }
 
@@ -177,7 +175,8 @@ impl Rewriter<'_> {
 
     /// The column of `json_array_elements` also goes by its table's name.
     fn element(&self, name: &Ident) -> Option<Expr> {
-        let (table, column) = self.elements.iter().flatten().rfind(|(table, _)| table.value.eq_ignore_ascii_case(&name.value))?;
+        let mut elements = self.scopes.iter().flat_map(|scope| &scope.elements);
+        let (table, column) = elements.rfind(|(table, _)| table.value.eq_ignore_ascii_case(&name.value))?;
         Some(Expr::CompoundIdentifier(vec![table.clone(), column.clone()]))
     }
 
@@ -319,12 +318,11 @@ impl Rewriter<'_> {
         Some(self.call(function, arguments))
     }
 
-    fn row(&mut self, fields: impl Iterator<Item = (String, Expr)>, is_optional: bool) -> FunctionArg {
+    /// It is NULL unless `exists` is true.
+    fn row(&mut self, exists: Expr, fields: impl Iterator<Item = (String, Expr)>) -> FunctionArg {
         let pairs = fields.flat_map(|(key, value)| [Expr::value(Value::SingleQuotedString(key)), value]);
-        let pairs = pairs.map(|value| self.call("json_of", vec![value])).collect();
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(
-            self.call(if is_optional { "json_build_optional_row" } else { "json_build_row" }, pairs),
-        ))
+        let arguments = pairs.map(|value| self.call("json_of", vec![value])).chain([exists]).collect();
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(self.call("json_build_row", arguments)))
     }
 
     /// Replaces `ROW(…)`, or the name of a table, by an object of its columns.
@@ -336,13 +334,14 @@ impl Rewriter<'_> {
             }
             _ => Vec::new(),
         };
+        let always = Expr::value(Value::Boolean(true));
         if !values.is_empty() {
-            *argument = self.row(values.into_iter().zip(1..).map(|(value, at)| (format!("f{at}"), take(value))), false);
+            *argument = self.row(always, values.into_iter().zip(1..).map(|(value, at)| (format!("f{at}"), take(value))));
             return Ok(());
         }
-        let tables = || self.scopes.iter().rev().flatten();
         let is_column = |name: &Ident| {
-            tables().flat_map(|(_, columns)| columns).flatten().any(|column| column.value.eq_ignore_ascii_case(&name.value))
+            let tables = self.scopes.iter().flat_map(|scope| &scope.tables);
+            tables.flat_map(|table| &table.columns).flatten().any(|column| column.value.eq_ignore_ascii_case(&name.value))
         };
         let name = match argument {
             FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(name))) if !is_column(name) => Some(name.clone()),
@@ -352,22 +351,28 @@ impl Rewriter<'_> {
             _ => None,
         };
         let Some(table) = name else { return Ok(()) };
-        let found =
-            tables().zip(self.optional.iter().rev().flatten()).find(|((known, _), _)| *known == table.value.to_lowercase());
-        let Some(((_, columns), &is_optional)) = found else { return Ok(()) };
+        let mut tables = self.scopes.iter_mut().rev().flat_map(|scope| &mut scope.tables);
+        let Some(found) = tables.find(|known| known.name == table.value.to_lowercase()) else { return Ok(()) };
         let key = |column: &Ident| if column.quote_style.is_some() { column.value.clone() } else { column.value.to_lowercase() };
         let unknown = || {
             Error::new(Code::Unsupported, format!("the columns of `{table}` have no known, distinct names"))
                 .hint("name each with AS")
         };
-        let columns =
-            columns.clone().filter(|all| BTreeSet::from_iter(all.iter().map(key)).len() == all.len()).ok_or_else(unknown)?;
+        let columns = found
+            .columns
+            .clone()
+            .filter(|all| BTreeSet::from_iter(all.iter().map(key)).len() == all.len())
+            .ok_or_else(unknown)?;
         self.columns += columns.len();
         if self.columns > COLUMNS_MAX {
             return Err(Error::limit(format!("the query turns more than {COLUMNS_MAX} columns into JSON"), "select fewer"));
         }
-        let fields = columns.into_iter().map(|column| (key(&column), Expr::CompoundIdentifier(vec![table.clone(), column])));
-        *argument = self.row(fields, is_optional);
+        let qualified = |column| Expr::CompoundIdentifier(vec![table.clone(), column]);
+        if found.is_optional {
+            found.marker.get_or_insert_with(|| Ident::new(format!("__exists{}", self.columns)));
+        }
+        let exists = found.marker.clone().map_or(always, qualified);
+        *argument = self.row(exists, columns.into_iter().map(|column| (key(&column), qualified(column))));
         Ok(())
     }
 }

@@ -2,21 +2,33 @@
 
 use arrow::datatypes::SchemaRef;
 use sqlparser::ast::{
-    Cte, Expr, Ident, JoinOperator, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor,
+    Cte, ExcludeSelectItem, Expr, Ident, JoinOperator, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias,
+    TableFactor,
 };
 
 use super::rewrite::last;
+use super::syntax::parser;
 use crate::limits::COLUMNS_MAX;
 use crate::sql::command::Name;
 
 pub(super) type FindView<'a> = &'a dyn Fn(&Name) -> Option<SchemaRef>;
-/// Each table's name in lower case, and its columns if they are known.
-pub(super) type Tables = Vec<(String, Option<Vec<Ident>>)>;
+
+/// An item of FROM.
+pub(super) struct Table {
+    /// In lower case.
+    pub name: String,
+    /// If they are known.
+    pub columns: Option<Vec<Ident>>,
+    /// Whether an outer join may leave it without a row.
+    pub is_optional: bool,
+    /// A further column that tells a row of only NULLs from none, once the query needs it.
+    pub marker: Option<Ident>,
+}
 
 pub(super) struct Names<'a> {
     pub views: FindView<'a>,
-    /// Of WITH.
-    pub named: Tables,
+    /// The queries of WITH, in lower case, and their columns if they are known.
+    pub named: Vec<(String, Option<Vec<Ident>>)>,
 }
 
 fn renamed(columns: Option<Vec<Ident>>, alias: Option<&TableAlias>) -> Option<Vec<Ident>> {
@@ -24,8 +36,46 @@ fn renamed(columns: Option<Vec<Ident>>, alias: Option<&TableAlias>) -> Option<Ve
     Some(given.iter().map(|column| column.name.clone()).chain(columns?.into_iter().skip(given.len())).collect())
 }
 
-/// For each of [`Names::tables`], whether an outer join may leave it without a row.
-pub(super) fn are_optional(select: &Select) -> Vec<bool> {
+pub(super) fn factors(select: &mut Select) -> impl Iterator<Item = &mut TableFactor> {
+    let froms = select.from.iter_mut();
+    froms.flat_map(|from| [&mut from.relation].into_iter().chain(from.joins.iter_mut().map(|join| &mut join.relation)))
+}
+
+/// Gives a table of `select` a column that is always true, and that `*` leaves out.
+pub(super) fn add_marker(select: &mut Select, position: usize, marker: &Ident) -> Option<()> {
+    let factor = factors(select).nth(position)?;
+    let (name, lateral) = match &*factor {
+        TableFactor::Table { name, alias: None, .. } => (name.0.last()?.as_ident()?.clone(), false),
+        TableFactor::Table { alias: Some(alias), .. } => (alias.name.clone(), false),
+        TableFactor::Derived { alias: Some(alias), lateral, .. } => (alias.name.clone(), *lateral),
+        _ => return None,
+    };
+    let mut subquery = parser(&format!("SELECT *, true AS {marker} FROM t"))?.parse_query().ok()?;
+    let SetExpr::Select(inner) = &mut *subquery.body else { return None };
+    std::mem::swap(&mut inner.from[0].relation, factor);
+    if let TableFactor::Derived { lateral, .. } = &mut inner.from[0].relation {
+        *lateral = false;
+    }
+    let (own, alias) = (name.value.to_lowercase(), Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None }));
+    *factor = TableFactor::Derived { lateral, subquery, alias, sample: None };
+    for item in &mut select.projection {
+        let options = match item {
+            SelectItem::Wildcard(options) => options,
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), options) if last(name) == own => {
+                options
+            }
+            _ => continue,
+        };
+        let others = options.opt_exclude.take().map_or_else(Vec::new, |others| match others {
+            ExcludeSelectItem::Single(one) => vec![one],
+            ExcludeSelectItem::Multiple(all) => all,
+        });
+        options.opt_exclude = Some(ExcludeSelectItem::Multiple([others, vec![marker.clone().into()]].concat()));
+    }
+    Some(())
+}
+
+fn are_optional(select: &Select) -> Vec<bool> {
     use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
     let mut all = Vec::new();
     for from in &select.from {
@@ -46,10 +96,10 @@ impl Names<'_> {
         self.named.push((alias.name.value.to_lowercase(), renamed(self.columns(&query.body), Some(alias))));
     }
 
-    pub fn tables(&self, select: &Select) -> Tables {
+    pub fn tables(&self, select: &Select) -> Vec<Table> {
         let factors =
             select.from.iter().flat_map(|from| [&from.relation].into_iter().chain(from.joins.iter().map(|join| &join.relation)));
-        Vec::from_iter(factors.map(|factor| {
+        Vec::from_iter(factors.zip(are_optional(select)).map(|(factor, is_optional)| {
             let (name, alias, columns) = match factor {
                 TableFactor::Table { name, alias, args: None, .. } => {
                     (last(name), alias.as_ref(), name.0.last().and_then(|name| self.table(name.as_ident()?)))
@@ -57,7 +107,8 @@ impl Names<'_> {
                 TableFactor::Derived { subquery, alias, .. } => (String::new(), alias.as_ref(), self.columns(&subquery.body)),
                 _ => (String::new(), None, None),
             };
-            (alias.map_or(name, |alias| alias.name.value.to_lowercase()), renamed(columns, alias))
+            let name = alias.map_or(name, |alias| alias.name.value.to_lowercase());
+            Table { name, columns: renamed(columns, alias), is_optional, marker: None }
         }))
     }
 
@@ -87,10 +138,10 @@ impl Names<'_> {
                 }
                 SelectItem::UnnamedExpr(Expr::CompoundIdentifier(path)) => all.extend(path.last().cloned()),
                 SelectItem::Wildcard(_) => {
-                    tables.iter().try_for_each(|(_, columns)| columns.clone().map(|columns| all.extend(columns)))?
+                    tables.iter().try_for_each(|table| table.columns.clone().map(|columns| all.extend(columns)))?
                 }
                 SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
-                    all.extend(tables.iter().find(|(known, _)| *known == last(name))?.1.clone()?);
+                    all.extend(tables.iter().find(|table| table.name == last(name))?.columns.clone()?);
                 }
                 _ => return None,
             }

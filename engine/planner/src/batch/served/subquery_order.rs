@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
+use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Expr, LogicalPlan, Projection, Sort, SortExpr, SubqueryAlias, Window, WindowFrameUnits, ident,
@@ -12,6 +12,9 @@ use datafusion::logical_expr::{
 
 use crate::expr::kept_names::keep_names;
 use crate::tree::{PlanWalk, Walk};
+
+/// The window functions that show the order of their rows.
+const BY_POSITION: [&str; 8] = ["row_number", "ntile", "lag", "lead", "first_value", "last_value", "nth_value", "array_agg"];
 
 /// Gives aggregates and window functions the order of their input, and removes the sorts that neither the result nor a limit shows.
 pub(super) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -69,30 +72,28 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
     Aggregate::try_new_with_schema(Arc::new(input), aggregate.group_expr, calls.collect::<Result<_>>()?, aggregate.schema)
 }
 
-/// All functions of a node have the same order, and a rank or a frame by RANGE would change with one.
+/// All functions of a node have the same order, so those that get one move to a node of their own.
 fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
-    let calls = window.window_expr.iter().map(|call| match call.clone().unalias() {
-        Expr::WindowFunction(call)
-            if call.params.order_by.is_empty() && call.params.window_frame.units == WindowFrameUnits::Rows =>
-        {
-            Some(call)
-        }
-        _ => None,
+    let (calls, others): (Vec<_>, Vec<_>) = window.window_expr.iter().cloned().partition(|call| {
+        matches!(call.clone().unalias(), Expr::WindowFunction(call)
+            if call.params.order_by.is_empty()
+                && call.params.window_frame.units == WindowFrameUnits::Rows
+                && BY_POSITION.contains(&call.fun.name()))
     });
-    let has = |calls: &[Box<WindowFunction>], names: &[&str]| calls.iter().any(|call| names.contains(&call.fun.name()));
-    let calls = calls.collect::<Option<Vec<_>>>().filter(|calls| {
-        has(calls, &["row_number", "ntile", "lag", "lead", "first_value", "last_value", "nth_value", "array_agg"])
-            && !has(calls, &["rank", "dense_rank", "percent_rank", "cume_dist"])
-    });
-    let Some(calls) = calls else { return Ok(LogicalPlan::Window(window)) };
-    let Some((input, order)) = with_sort_keys(&window.input)? else { return Ok(LogicalPlan::Window(window)) };
+    let sorted = if calls.is_empty() { None } else { with_sort_keys(&window.input)? };
+    let Some((mut plan, order)) = sorted else { return Ok(LogicalPlan::Window(window)) };
     let names = NamePreserver::new_for_projection();
-    let calls = calls.into_iter().zip(&window.window_expr).map(|(mut call, written)| {
-        call.params.order_by.clone_from(&order);
-        names.save(written).restore(Expr::WindowFunction(call))
+    let calls = calls.into_iter().map(|written| {
+        let (name, mut call) = (names.save(&written), written.unalias());
+        if let Expr::WindowFunction(call) = &mut call {
+            call.params.order_by.clone_from(&order);
+        }
+        name.restore(call)
     });
-    let ordered = LogicalPlan::Window(Window::try_new(calls.collect(), Arc::new(input))?);
-    Ok(LogicalPlan::Projection(Projection::new_from_schema(Arc::new(ordered), window.schema)))
+    for calls in [others, calls.collect()].into_iter().filter(|calls| !calls.is_empty()) {
+        plan = LogicalPlan::Window(Window::try_new(calls, Arc::new(plan))?);
+    }
+    Ok(LogicalPlan::Projection(Projection::new_from_schema(Arc::new(plan), window.schema)))
 }
 
 /// If `plan` is sorted: the same with the keys as further columns, and its order by these.

@@ -10,7 +10,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListArray, StringViewArray, StringViewBuilder, StructArray,
 };
 use arrow::buffer::OffsetBuffer;
-use arrow::compute::nullif;
+use arrow::compute::{filter, is_null, nullif};
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::logical_expr::Volatility;
 use pgwire::api::Type;
@@ -24,8 +24,6 @@ use super::function::{Function, Input, check_length};
 use super::scalars::cell;
 use crate::error::{Error, Result};
 use crate::values::{Style, types};
-
-const ROW: [&str; 4] = ["{", ":", ",", "}"];
 
 struct Call<'a> {
     input: &'a Input,
@@ -51,8 +49,8 @@ pub(super) fn function(name: &str, style: Style) -> Option<Function> {
         "json_of_documents" => (Type::JSON, 1..=1, |call| convert::to_json(call.input, 0, true, call.style)),
         "json_build_array" => (Type::JSON, 0..=1000, |call| call.build(["[", ", ", ", ", "]"])),
         "json_build_object" => (Type::JSON, 0..=1000, |call| call.build(["{", " : ", ", ", "}"])),
-        "json_build_row" => (Type::JSON, 0..=usize::MAX, |call| call.build(ROW)),
-        "json_build_optional_row" => (Type::JSON, 0..=usize::MAX, optional_rows),
+        "json_build_row" => (Type::JSON, 1..=usize::MAX, rows),
+        "json_remove" => (Type::JSON_ARRAY, 3..=3, without_element),
         "json_concatenate" => (Type::JSON, 1..=1, concatenate),
         "json_array_length" => (Type::INT4, 1..=1, lengths),
         "json_member" | "json_member_text" => (part, 2..=2, member),
@@ -159,10 +157,24 @@ impl Call<'_> {
     }
 }
 
-/// A row of only NULLs stands for the one that an outer join has not found.
-fn optional_rows(call: &Call<'_>) -> Result<ArrayRef> {
-    let is_missing = |row| Some(call.input.arrays.iter().skip(1).step_by(2).all(|values| values.is_null(row)));
-    Ok(nullif(&call.build(ROW)?, &(0..call.input.rows).map(is_missing).collect())?)
+/// Takes keys and values, and then a column that is NULL where an outer join has found no row.
+fn rows(call: &Call<'_>) -> Result<ArrayRef> {
+    let (pairs, marker) = call.input.arrays.split_at(call.input.arrays.len() - 1);
+    let input = &Input { arrays: pairs.to_vec(), fields: Vec::new(), rows: call.input.rows };
+    Ok(nullif(&Call { input, ..*call }.build(["{", ":", ",", "}"])?, &is_null(&marker[0])?)?)
+}
+
+/// `array_remove` by value. Takes an array, the sort keys of its elements, and the key to remove.
+fn without_element(call: &Call<'_>) -> Result<ArrayRef> {
+    let (Keys(lists), keys, unwanted) = (call.keys(0)?, call.keys(1)?, call.input.texts(2)?);
+    let (item, offsets, texts, nulls) = lists.into_parts();
+    let (mut is_kept, mut lengths) = (vec![false; texts.len()], Vec::new());
+    for row in 0..call.input.rows {
+        let own = &mut is_kept[offsets[row] as usize..offsets[row + 1] as usize];
+        own.iter_mut().zip(keys.get(row).into_iter().flatten()).for_each(|(kept, key)| *kept = key != cell(&unwanted, row));
+        lengths.push(own.iter().filter(|kept| **kept).count());
+    }
+    Ok(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), filter(&texts, &is_kept.into())?, nulls)?))
 }
 
 /// Joins a list of arrays, or of objects, into one.

@@ -15,7 +15,7 @@ use crate::dialect::Function;
 use crate::values::types;
 
 /// Functions whose result is, or is made of, their first argument.
-const OF_FIRST: &str = "any_value array_agg array_any_value array_compact array_distinct array_element array_remove array_reverse \
+const OF_FIRST: &str = "any_value array_agg array_any_value array_compact array_distinct array_element array_reverse \
     array_slice first_value json_elements json_extract_path json_member json_members lag last_value lead max min nth_value";
 /// Those whose result may be any argument.
 const OF_ANY: &str = "array_append array_concat array_prepend coalesce make_array nvl";
@@ -26,6 +26,15 @@ fn is_among(names: &str, name: &str) -> bool {
 
 fn of_first(name: &str, kinds: &[Kind]) -> Kind {
     kinds.first().filter(|_| is_among(OF_FIRST, name)).map_or(Kind::Other, |kind| kind.settled())
+}
+
+fn compares_operands(expr: &Expr) -> bool {
+    match expr {
+        Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_) | Expr::InSubquery(_) | Expr::SetComparison(_) => true,
+        Expr::AggregateFunction(call) => call.params.distinct || is_among("min max", call.func.name()),
+        Expr::ScalarFunction(call) => is_among("json_of greatest least nullif array_sort", call.name()),
+        _ => false,
+    }
 }
 
 impl Typing<'_> {
@@ -51,6 +60,9 @@ impl Typing<'_> {
                 kind => (expr, kind.unwrap_or(Kind::Unknown)),
             });
         }
+        if compares_operands(&expr) {
+            Kind::check_by_value(&kinds)?;
+        }
         let kind = match &mut expr {
             Expr::Column(column) => self.column(column).unwrap_or(Kind::Other),
             Expr::OuterReferenceColumn(field, column) => self.column(column).unwrap_or(Kind::of(field)),
@@ -64,7 +76,7 @@ impl Typing<'_> {
             }
             Expr::BinaryExpr(BinaryExpr { left, op: StringConcat, right }) => {
                 match (kinds[0].min(kinds[1]), kinds[0].max(kinds[1])) {
-                    (_, Kind::Jsonb) | (Kind::Unknown | Kind::Document | Kind::Json, Kind::Json) => {
+                    (_, Kind::Jsonb) | (Kind::Document | Kind::Json, Kind::Json) => {
                         return Ok((self.dialect.call("json_merge", vec![take(left), take(right)]), Kind::Jsonb));
                     }
                     _ => Kind::Other,
@@ -101,6 +113,7 @@ impl Typing<'_> {
                     parts.order_by.push(value.clone().sort(true, false));
                     kinds.push(kinds[0]);
                 }
+                Kind::check_by_value(&kinds[kinds.len() - parts.order_by.len()..])?;
                 let order = parts.order_by.iter_mut().map(|order| &mut order.expr).rev().zip(kinds.iter().rev());
                 let distinct = parts.args.iter_mut().zip(&kinds).filter(|_| parts.distinct);
                 for (operand, kind) in order.chain(distinct) {
@@ -109,6 +122,7 @@ impl Typing<'_> {
                 of_first(call.func.name(), &kinds)
             }
             Expr::WindowFunction(call) => {
+                Kind::check_by_value(&kinds[call.params.args.len()..])?;
                 let keys =
                     call.params.partition_by.iter_mut().chain(call.params.order_by.iter_mut().map(|order| &mut order.expr));
                 for (key, kind) in keys.zip(&kinds[call.params.args.len()..]) {
@@ -160,12 +174,15 @@ impl Typing<'_> {
             ("__slice", [value, from, to]) if first.is_json() && from == to && !self.is_array(value) => {
                 return Ok((self.dialect.call("json_extract_path", vec![take(value), take(from)]), first));
             }
-            ("greatest" | "least" | "array_max" | "array_min" | "array_sort" | "array_remove" | "__quantile", _) if has_json => {
+            ("greatest" | "least" | "array_max" | "array_min" | "array_sort" | "__quantile", _) if has_json => {
                 return plan_err!("{} cannot compare JSON", call.name().trim_start_matches('_'));
             }
-            ("struct" | "named_struct", _) if has_json => {
-                return plan_err!("a ROW cannot hold JSON; cast it to text, or use json_build_object");
+            ("array_remove", [array, value]) if has_json => {
+                let keys = [array.clone(), take(value)].map(|operand| self.each("json_sort_key", operand));
+                return Ok((self.dialect.call("json_remove", [take(array)].into_iter().chain(keys).collect()), first.settled()));
             }
+            ("array_remove", _) => first.settled(),
+            ("struct" | "named_struct", _) if has_json || kinds.contains(&Kind::Row) => Kind::Row,
             ("array_has" | "array_has_all" | "array_has_any" | "array_position", [array, other, ..]) => {
                 self.compare([array, other], &kinds[..2])
             }

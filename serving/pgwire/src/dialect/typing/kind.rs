@@ -1,7 +1,7 @@
 //! What a text stands for.
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::ScalarValue;
+use datafusion::common::{Result, ScalarValue, plan_err};
 use pgwire::api::Type;
 
 use crate::dialect::json;
@@ -21,6 +21,8 @@ pub(super) enum Kind {
     Uuid,
     /// What its Arrow type says.
     Other,
+    /// A ROW that holds JSON, as text.
+    Row,
 }
 
 impl Kind {
@@ -65,6 +67,14 @@ impl Kind {
     /// Once a constant has become a column or a result, it is text.
     pub fn settled(self) -> Self {
         if self.is_open() { Self::Other } else { self }
+    }
+
+    /// A ROW doesn't tell which of its fields are JSON, so these would count as texts.
+    pub fn check_by_value(kinds: &[Self]) -> Result<()> {
+        if kinds.contains(&Self::Row) {
+            return plan_err!("a ROW that holds JSON cannot be compared or converted; use its fields, or json_build_object");
+        }
+        Ok(())
     }
 
     pub fn or(self, other: Self) -> Self {

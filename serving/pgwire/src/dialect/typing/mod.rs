@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchemaRef, Result};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, Projection};
 use pgwire::api::Type;
@@ -78,7 +78,11 @@ impl Typing<'_> {
     }
 
     fn type_of(&self, expr: &Expr) -> Option<DataType> {
-        self.scopes.iter().rev().find_map(|(schema, _)| expr.get_type(schema).ok())
+        self.scopes
+            .iter()
+            .rev()
+            .find_map(|(schema, _)| expr.get_type(schema).ok())
+            .or_else(|| expr.get_type(&DFSchema::empty()).ok())
     }
 
     /// Also returns the kinds of the columns.
@@ -102,6 +106,7 @@ impl Typing<'_> {
         let kinds = match plan {
             LogicalPlan::Distinct(Distinct::All(input)) => {
                 let (kinds, fields) = (inputs.remove(0), input.schema().fields().clone());
+                Kind::check_by_value(&kinds)?;
                 let input = change_columns(Arc::unwrap_or_clone(input), |at, column| {
                     let function = if fields[at].data_type().is_string() { "json_unique" } else { "_json_unique" };
                     kinds[at].is_json().then(|| (dialect.call(function, vec![column]), None))
@@ -164,6 +169,9 @@ impl Typing<'_> {
                     None
                 };
                 let (expr, kind) = self.expr(expr)?;
+                if is_compared {
+                    Kind::check_by_value(&[kind])?;
+                }
                 let expr = if is_compared { self.by_value(function, expr, kind) } else { expr };
                 kinds.push(constant.unwrap_or(kind));
                 let Some((saved, name)) = name else { return Ok(Transformed::yes(expr)) };
