@@ -464,6 +464,25 @@ fn outer_joins_and_subqueries_give_the_rows_of_a_job() {
     assert_answers(&[
         ("SELECT id, m.city FROM # o RIGHT JOIN '@/more.csv' m USING (id)", "9|Bern"),
         ("SELECT sum(id) FROM (SELECT * FROM # NATURAL FULL JOIN '@/more.csv')", "15"),
+        ("SELECT * FROM (SELECT * EXCEPT (city), id + 1 FROM '@/more.csv') a JOIN '@/more.csv' b USING (id)", "9|10|Bern"),
+        ("SELECT * FROM (SELECT id, sum(id) FROM '@/more.csv' GROUP BY id) a, '@/more.csv' b", "9|9|Bern|9"),
+        (
+            "SELECT * FROM (SELECT * EXCEPT (y) FROM (SELECT 7 AS x, 0 AS id, 1 AS y)) z NATURAL FULL JOIN (SELECT 2 AS id) a WHERE x = 7",
+            "0|7",
+        ),
+        (
+            "SELECT * EXCLUDE (y) REPLACE (id + x AS x) FROM ((SELECT 7 AS x, 1 AS id) z LEFT JOIN (SELECT 2 AS id, 3 AS y) a USING (id))",
+            "8|1",
+        ),
+        ("SELECT * EXCEPT (y) REPLACE (5 AS x) FROM (SELECT 1 AS id, 2 AS x) a, (SELECT 3 AS id, 4 AS y) b", "1|5|3"),
+        (
+            "SELECT * FROM ((SELECT 1 AS id) a CROSS JOIN (SELECT 2 AS x) b) z FULL JOIN (SELECT 3 AS id) c USING (id) ORDER BY id",
+            "2|1\n|3",
+        ),
+        (
+            "SELECT * FROM (# a CROSS JOIN (SELECT 2 AS x) b) z NATURAL LEFT JOIN '@/more.csv' c",
+            "an outer join with USING or NATURAL is not supported here",
+        ),
         ("SELECT (SELECT count(*) FROM # a LEFT JOIN # b ON b.id = a.id AND b.id = t.id) FROM # t", "3\n3\n3"),
         (
             "SELECT u.id FROM (SELECT ARRAY[2, 7] AS l) t, UNNEST(l) u (id) WHERE EXISTS (SELECT 1 FROM # o WHERE o.id = u.id)",

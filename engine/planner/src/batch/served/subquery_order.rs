@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::expr::AggregateFunction;
+use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Expr, LogicalPlan, Projection, Sort, SortExpr, SubqueryAlias, Window, WindowFrameUnits, ident,
@@ -13,12 +13,14 @@ use datafusion::logical_expr::{
 use crate::expr::kept_names::keep_names;
 use crate::tree::{PlanWalk, Walk};
 
-/// The window functions that show the order of their rows.
-const BY_POSITION: [&str; 8] = ["row_number", "ntile", "lag", "lead", "first_value", "last_value", "nth_value", "array_agg"];
+/// The window functions for which all rows tie unless the query itself orders them.
+const BY_PEERS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
+/// Begins the name of a column that carries a sort key.
+const KEY_PREFIX: &str = "__carried_order";
 
 /// Gives aggregates and window functions the order of their input, and removes the sorts that neither the result nor a limit shows.
 pub(super) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let done = plan.transform_down_nested(|node| {
+    let done = plan.transform_up_nested(|node| {
         let node = match node {
             _ if keeps_order(&node) || matches!(node, LogicalPlan::Limit(_)) => return Ok(Transformed::no(node)),
             LogicalPlan::Aggregate(aggregate) => LogicalPlan::Aggregate(with_ordered_calls(aggregate)?),
@@ -74,24 +76,32 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
 
 /// All functions of a node have the same order, so those that get one move to a node of their own.
 fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
-    let (calls, others): (Vec<_>, Vec<_>) = window.window_expr.iter().cloned().partition(|call| {
-        matches!(call.clone().unalias(), Expr::WindowFunction(call)
-            if call.params.order_by.is_empty()
-                && call.params.window_frame.units == WindowFrameUnits::Rows
-                && BY_POSITION.contains(&call.fun.name()))
-    });
-    let sorted = if calls.is_empty() { None } else { with_sort_keys(&window.input)? };
-    let Some((mut plan, order)) = sorted else { return Ok(LogicalPlan::Window(window)) };
+    let Some((input, order)) = with_sort_keys(&window.input)? else { return Ok(LogicalPlan::Window(window)) };
     let names = NamePreserver::new_for_projection();
-    let calls = calls.into_iter().map(|written| {
-        let (name, mut call) = (names.save(&written), written.unalias());
+    let (mut others, mut ordered, mut has_own_order) = (Vec::new(), Vec::new(), false);
+    for written in window.window_expr {
+        let (name, mut call, mut group) = (names.save(&written), written.unalias(), &mut others);
         if let Expr::WindowFunction(call) = &mut call {
-            call.params.order_by.clone_from(&order);
+            let WindowFunction { fun, params } = call.as_mut();
+            // DataFusion gives a RANGE frame a constant key.
+            let mut keys = params.partition_by.iter().chain(params.order_by.iter().map(|key| &key.expr));
+            has_own_order |= keys.any(|key| !matches!(key, Expr::Literal(..)));
+            if params.order_by.is_empty()
+                && params.window_frame.units == WindowFrameUnits::Rows
+                && !BY_PEERS.contains(&fun.name())
+            {
+                params.order_by.clone_from(&order);
+                group = &mut ordered;
+            }
         }
-        name.restore(call)
-    });
-    for calls in [others, calls.collect()].into_iter().filter(|calls| !calls.is_empty()) {
+        group.push(name.restore(call));
+    }
+    let mut plan = unsorted(input)?.data;
+    for calls in [others, ordered].into_iter().filter(|calls| !calls.is_empty()) {
         plan = LogicalPlan::Window(Window::try_new(calls, Arc::new(plan))?);
+    }
+    if !has_own_order {
+        plan = LogicalPlan::Sort(Sort { expr: order, input: Arc::new(plan), fetch: None });
     }
     Ok(LogicalPlan::Projection(Projection::new_from_schema(Arc::new(plan), window.schema)))
 }
@@ -99,7 +109,10 @@ fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
 /// If `plan` is sorted: the same with the keys as further columns, and its order by these.
 fn with_sort_keys(plan: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
     if let LogicalPlan::Sort(sort) = plan {
-        let name = |at: usize| format!("__order{at}");
+        if sort.expr.iter().all(|key| matches!(&key.expr, Expr::Column(column) if column.name.starts_with(KEY_PREFIX))) {
+            return Ok(Some((plan.clone(), sort.expr.clone())));
+        }
+        let name = |at: usize| format!("{KEY_PREFIX}{at}");
         let keys = sort.expr.iter().enumerate().map(|(at, key)| key.expr.clone().alias(name(at)));
         let columns = sort.input.schema().columns().into_iter().map(Expr::Column).chain(keys).collect();
         let input = Arc::new(LogicalPlan::Projection(Projection::try_new(columns, sort.input.clone())?));
