@@ -253,8 +253,7 @@ fn name_fields(query: &mut Query, _: &Context<'_>) -> Result<()> {
 }
 
 fn expand_stars(query: &mut Query, cx: &Context<'_>) -> Result<()> {
-    star_names::make(query, &|table| cx.schema_of(table), cx.is_batch());
-    Ok(())
+    star_names::make(query, &|table| cx.schema_of(table), cx.is_batch()).map_err(external)
 }
 
 fn offer_aliases(query: &mut Query, _: &Context<'_>) -> Result<()> {

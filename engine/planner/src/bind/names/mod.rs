@@ -4,3 +4,4 @@ pub(crate) mod field_names;
 pub(crate) mod letter_case;
 pub(crate) mod star_names;
 pub(crate) mod using;
+mod wildcard;

@@ -7,21 +7,24 @@ use std::ops::ControlFlow;
 use arrow::datatypes::SchemaRef;
 use sqlparser::ast::{
     AccessExpr, Expr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
-    SetExpr, TableAlias, TableFactor, Value, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    SetExpr, TableAlias, TableAliasColumnDef, TableFactor, Value, VisitMut, VisitorMut,
 };
 use sqlparser::tokenizer::Span;
 
 use super::using;
+use super::wildcard::{self, Column};
 use crate::bind::large::wide_select::WIDE;
+use crate::error::{Diagnostic, Result};
 use crate::normalize::clauses::group_window::call;
 use crate::normalize::clauses::unnest::series_as_unnest;
+use crate::normalize::functions::synonyms::AS_NUMBER;
 use crate::normalize::unique_names::{Numbering, numbered, of_expr};
 use crate::parse::names::{self, matches};
 use crate::parse::walk;
 use crate::parse::window::{self, WINDOW_COLUMNS, as_window_call};
 
 /// Renames the columns of `query` and its subqueries where `*` would produce a duplicate name, over the tables that `schema_of` knows.
-pub(crate) fn make(query: &mut Query, schema_of: &dyn Fn(&str) -> Option<SchemaRef>, is_batch: bool) {
+pub(crate) fn make(query: &mut Query, schema_of: &dyn Fn(&str) -> Option<SchemaRef>, is_batch: bool) -> Result<()> {
     let mut columns_used = HashSet::new();
     let _: ControlFlow<()> = walk::expressions(query, |expr| {
         match expr {
@@ -31,7 +34,10 @@ pub(crate) fn make(query: &mut Query, schema_of: &dyn Fn(&str) -> Option<SchemaR
         }
         ControlFlow::Continue(())
     });
-    Names { schema_of, is_batch, columns_used, with: Vec::new(), scopes: Vec::new() }.query(query);
+    let mut names =
+        Names { schema_of, is_batch, columns_used, assumed: HashSet::new(), with: Vec::new(), scopes: Vec::new(), refusal: None };
+    names.query(query);
+    names.refusal.map_or(Ok(()), Err)
 }
 
 /// The names of columns, in their order; `None` where only the planner can tell.
@@ -42,10 +48,13 @@ struct Names<'s> {
     is_batch: bool,
     /// The column names that a batch query uses, in lower case.
     columns_used: HashSet<String>,
+    /// The names that expressions without an alias have here. The planner may give them others.
+    assumed: HashSet<String>,
     /// The CTEs defined so far.
     with: Vec<(String, Columns)>,
     /// The FROM of each SELECT whose expressions are being visited, the innermost last.
     scopes: Vec<Scope>,
+    refusal: Option<Diagnostic>,
 }
 
 /// The names that FROM brings into scope.
@@ -53,7 +62,7 @@ struct Names<'s> {
 struct Scope {
     relations: Vec<Relation>,
     /// Its columns, if it has USING or NATURAL.
-    joined: Vec<using::Column>,
+    joined: Vec<Column>,
 }
 
 /// Visits the subqueries of a clause.
@@ -170,7 +179,9 @@ impl Names<'_> {
             SetExpr::Query(query) => self.query(query),
             SetExpr::Values(values) => {
                 self.without_from(values);
-                None
+                // In a job, knowing them would move the columns of USING (see `wildcard::listed`).
+                let first = values.rows.first().filter(|_| self.is_batch)?;
+                Some((1..=first.content.len()).map(|at| format!("column{at}")).collect())
             }
             SetExpr::SetOperation { left, right, .. } => {
                 let columns = self.body(left);
@@ -235,12 +246,19 @@ impl Names<'_> {
                 scope.relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect::<Option<Vec<_>>>()
             && let Some(done) = using::written_out(select, &tables, self.is_batch)
         {
+            let has_star = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
             (*select, scope.joined) = done;
+            if has_star || scope.joined.iter().any(|column| column.is_common && self.assumed.contains(&column.name)) {
+                self.declare_columns(select, &scope.relations);
+            }
             has_using = false;
         }
-        let tables = scope.relations.iter().map(|one| Some((one.name.as_ref()?, one.columns.as_ref())));
-        if has_using && let Some(tables) = tables.collect::<Option<Vec<_>>>() {
-            using::choose_sides(select, &tables);
+        if has_using {
+            let tables = Vec::from_iter(scope.relations.iter().map(|one| (one.name.as_ref(), one.columns.as_ref())));
+            match using::choose_sides(select, &tables) {
+                Ok(columns) => scope.joined = columns,
+                Err(refusal) => self.refusal = Some(refusal),
+            }
         }
         self.scopes.push(scope);
         self.clause(&mut select.selection, true);
@@ -250,8 +268,9 @@ impl Names<'_> {
         for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
             self.clause(&mut join.join_operator, true);
         }
-        let Scope { relations, joined } = self.scopes.pop().filter(|_| !has_using)?;
-        let items: Vec<Vec<String>> = select.projection.iter().map(|item| names_of(item, &relations)).collect::<Option<_>>()?;
+        let Scope { relations, joined } = self.scopes.pop()?;
+        let items: Vec<Vec<String>> =
+            select.projection.iter().map(|item| names_of(item, &relations, self.is_batch)).collect::<Option<_>>()?;
         if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = order {
             for by in order {
                 if let (Some(value), Expr::Identifier(name)) = (using::value_of(&by.expr, &joined), &by.expr)
@@ -261,12 +280,22 @@ impl Names<'_> {
                 }
             }
         }
+        if has_using {
+            return None;
+        }
+        for (item, names) in select.projection.iter().zip(&items) {
+            if matches!(item, SelectItem::UnnamedExpr(expr) if !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)))
+            {
+                self.assumed.extend(names.iter().cloned());
+            }
+        }
         let all: HashSet<&String> = items.iter().flatten().collect();
         let count = items.iter().map(Vec::len).sum::<usize>();
         if all.len() == count {
             // Once expanded, a long list can be planned in chunks.
             if count > WIDE && relations.len() == 1 && !self.is_batch {
                 write_out(select, &items);
+                self.declare_columns(select, &relations);
             }
             return Some(items.concat());
         }
@@ -298,26 +327,37 @@ impl Names<'_> {
                 SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
                     projection.extend(own.iter().map(|name| named(expr.clone(), name)));
                 }
-                SelectItem::Wildcard(_) if relations.len() == 1 => {
-                    projection.extend(names.iter().zip(&own).map(|(column, name)| named(Expr::Identifier(quoted(column)), name)));
-                }
                 star => {
-                    let of = relations.iter().filter(|relation| is_of(&star, relation));
-                    let places = of.flat_map(|relation| {
-                        let table = relation.name.as_deref().map(quoted);
-                        relation
-                            .columns
-                            .iter()
-                            .flatten()
-                            .map(move |column| table.iter().cloned().chain([quoted(column)]).collect())
-                    });
-                    projection.extend(places.zip(&own).map(|(place, name)| named(Expr::CompoundIdentifier(place), name)));
+                    self.declare_columns(select, &relations);
+                    let listed = columns_of(&star, &relations, self.is_batch).into_iter().flatten();
+                    projection.extend(listed.zip(&own).map(|(column, name)| named(column.value, name)));
                 }
             }
             columns.extend(own);
         }
         select.projection = projection;
         Some(columns)
+    }
+
+    /// Before columns are read by [assumed](Self::assumed) names, lists these in the aliases of their subqueries and CTEs.
+    fn declare_columns(&self, select: &mut Select, relations: &[Relation]) {
+        for (at, (factor, relation)) in select.from.iter_mut().flat_map(using::relations).zip(relations).enumerate() {
+            let Some(columns) = relation.columns.as_ref().filter(|all| all.iter().any(|name| self.assumed.contains(name))) else {
+                continue;
+            };
+            let alias = match factor {
+                TableFactor::Derived { alias, .. } => alias,
+                TableFactor::Table { name, alias, args: None, .. }
+                    if self.with.iter().any(|(with, _)| with.eq_ignore_ascii_case(&names::last(name))) =>
+                {
+                    alias
+                }
+                _ => continue,
+            };
+            let name = quoted(relation.name.as_ref().unwrap_or(&format!("__from{at}")));
+            alias.get_or_insert(TableAlias { explicit: true, name, columns: Vec::new(), at: None }).columns =
+                columns.iter().map(|name| TableAliasColumnDef { name: quoted(name), data_type: None }).collect();
+        }
     }
 
     fn relation(&mut self, factor: &mut TableFactor) -> Relation {
@@ -352,9 +392,15 @@ impl Names<'_> {
                 self.without_from(array_exprs);
                 Relation { name: alias.as_ref().map(|alias| alias.name.value.clone()), columns: renamed(None, alias.as_ref()) }
             }
-            TableFactor::MatchRecognize { table, .. } => {
+            TableFactor::MatchRecognize { table, alias, .. } => {
                 self.relation(table);
-                Relation { name: None, columns: None }
+                Relation { name: alias.as_ref().map(|alias| alias.name.value.clone()), columns: None }
+            }
+            TableFactor::Table { alias, .. }
+            | TableFactor::TableFunction { alias, .. }
+            | TableFactor::Function { alias, .. }
+            | TableFactor::NestedJoin { alias, .. } => {
+                Relation { name: alias.as_ref().map(|alias| alias.name.value.clone()), columns: None }
             }
             _ => Relation { name: None, columns: None },
         }
@@ -432,25 +478,34 @@ fn is_of(star: &SelectItem, relation: &Relation) -> bool {
 }
 
 /// The column names of a select item.
-fn names_of(item: &SelectItem, relations: &[Relation]) -> Columns {
+fn names_of(item: &SelectItem, relations: &[Relation], is_batch: bool) -> Columns {
     match item {
         SelectItem::ExprWithAlias { alias, .. } => Some(vec![alias.value.clone()]),
         SelectItem::UnnamedExpr(expr) => {
-            let name = of_expr(expr);
+            let name = of_expr(expr).replace(&format!(" {AS_NUMBER} 0"), "");
             // The spelling of the definition wins.
             let mut same = relations.iter().flat_map(|relation| relation.columns.iter().flatten());
             let defined =
                 same.clone().find(|column| **column == name).or_else(|| same.find(|column| column.eq_ignore_ascii_case(&name)));
             Some(vec![defined.cloned().unwrap_or(name)])
         }
-        SelectItem::Wildcard(more) | SelectItem::QualifiedWildcard(_, more) => {
-            let plain = WildcardAdditionalOptions { wildcard_token: more.wildcard_token.clone(), ..Default::default() };
-            if *more != plain {
-                return None;
-            }
-            let of = relations.iter().filter(|relation| is_of(item, relation));
-            of.map(|relation| relation.columns.clone()).collect::<Option<Vec<_>>>().map(|columns| columns.concat())
-        }
-        SelectItem::ExprWithAliases { .. } => None,
+        star => Some(columns_of(star, relations, is_batch)?.into_iter().map(|column| column.name).collect()),
     }
+}
+
+/// The columns of `*` or `name.*`.
+fn columns_of(star: &SelectItem, relations: &[Relation], is_batch: bool) -> Option<Vec<Column>> {
+    let (SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options)) = star else { return None };
+    let needs_table = relations.len() > 1 || matches!(star, SelectItem::QualifiedWildcard(..));
+    let mut all = Vec::new();
+    for relation in relations.iter().filter(|relation| is_of(star, relation)) {
+        all.extend(relation.columns.as_ref()?.iter().map(|name| {
+            let value = match &relation.name {
+                Some(table) if needs_table => Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]),
+                _ => Expr::Identifier(quoted(name)),
+            };
+            Column { name: name.clone(), value, is_common: false }
+        }));
+    }
+    wildcard::listed(options, all, is_batch)
 }

@@ -1,23 +1,18 @@
 //! Rewrites USING and NATURAL to ON. A common column comes from the preserved side, and is coalesced in a full join. `*` lists it
 //! once, and first; in a batch query, as in DuckDB, at its place on the left side unless the right side is preserved.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, ReplaceSelectElement, ReplaceSelectItem, Select,
-    SelectItem, TableAlias, TableFactor, TableWithJoins, VisitMut, WildcardAdditionalOptions,
+    SelectItem, TableAlias, TableFactor, TableWithJoins, VisitMut,
 };
 
+use super::wildcard::{self, Column, position};
+use crate::error::{Code, Diagnostic, Result};
+use crate::parse::window::as_window_call;
 use crate::parse::{names, walk};
-
-/// A column of FROM.
-#[derive(Clone)]
-pub(crate) struct Column {
-    name: String,
-    value: Expr,
-    is_common: bool,
-}
 
 /// The constraint of a plain join, and whether its left and right sides are preserved.
 fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool; 2])> {
@@ -32,7 +27,9 @@ fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool
 
 /// Whether a join of `select` has common columns. If so, gives its unnamed subqueries an alias.
 pub(crate) fn prepare(select: &mut Select) -> bool {
-    if !select.from.iter_mut().any(has_common_columns) {
+    let has_common_columns =
+        |join: Join<'_>| matches!(constraint(join.operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _)));
+    if !joins(&mut select.from).into_iter().any(has_common_columns) {
         return false;
     }
     for (at, relation) in select.from.iter_mut().flat_map(relations).enumerate() {
@@ -41,14 +38,6 @@ pub(crate) fn prepare(select: &mut Select) -> bool {
         }
     }
     true
-}
-
-fn has_common_columns(from: &mut TableWithJoins) -> bool {
-    nested(&mut from.relation).is_some_and(has_common_columns)
-        || from.joins.iter_mut().any(|join| {
-            matches!(constraint(&mut join.join_operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _)))
-                || nested(&mut join.relation).is_some_and(has_common_columns)
-        })
 }
 
 /// A join in parentheses.
@@ -70,8 +59,9 @@ pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)], i
     let all = all_columns(&mut from, tables, is_batch)?;
     for old in std::mem::take(&mut select.projection) {
         match &old {
-            SelectItem::Wildcard(more) if *more != WildcardAdditionalOptions::default() => return None,
-            SelectItem::Wildcard(_) => select.projection.extend(all.iter().map(item)),
+            SelectItem::Wildcard(more) => {
+                select.projection.extend(wildcard::listed(more, all.clone(), is_batch)?.iter().map(item))
+            }
             SelectItem::UnnamedExpr(expr) => select.projection.push(common(expr, &all).map_or_else(|| old.clone(), item)),
             _ => select.projection.push(old),
         }
@@ -80,25 +70,92 @@ pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)], i
     Some((Select { from, ..select }, all))
 }
 
+/// A relation of FROM, as far as it is known.
+pub(crate) type Table<'a> = (Option<&'a String>, Option<&'a Vec<String>>);
+
 /// Where USING stays, the planner would take a common column from either side, even from one that an outer join pads with NULL.
-/// `tables` is as for [`written_out`], but columns may be unknown.
-pub(crate) fn choose_sides(select: &mut Select, tables: &[(&String, Option<&Vec<String>>)]) -> Option<()> {
-    let (mut from, mut listed, mut is_outer) = (select.from.clone(), Vec::new(), false);
-    for join in from.iter_mut().flat_map(|from| &mut from.joins) {
-        let (on, outer) = constraint(&mut join.join_operator)?;
-        is_outer |= outer.contains(&true) && matches!(on, JoinConstraint::Using(_) | JoinConstraint::Natural);
-        match on {
-            JoinConstraint::Using(columns) => {
-                listed.extend(columns.iter().filter_map(names::last_ident).map(|name| name.value.clone()))
+/// Returns the columns of FROM, if it can tell the common ones.
+pub(crate) fn choose_sides(select: &mut Select, tables: &[Table<'_>]) -> Result<Vec<Column>> {
+    let (mut listed, mut outer_joins) = (Vec::new(), Vec::new());
+    let is_complete = tables.iter().all(|(name, columns)| name.is_some() && columns.is_some());
+    let (mut is_plain, mut has_natural) = (true, false);
+    for join in joins(&mut select.from) {
+        match constraint(join.operator) {
+            None => is_plain = false,
+            Some((JoinConstraint::On(_) | JoinConstraint::None, _)) => {}
+            Some((on, outer)) => {
+                match on {
+                    JoinConstraint::Using(columns) => {
+                        listed.extend(columns.iter().filter_map(names::last_ident).map(|name| name.value.clone()))
+                    }
+                    _ => has_natural = true,
+                }
+                outer_joins.extend(outer.contains(&true).then_some((join.sides, outer[1])));
             }
-            JoinConstraint::Natural if tables.iter().any(|(_, columns)| columns.is_none()) => return None,
-            _ => {}
         }
+    }
+    if outer_joins.is_empty() {
+        return Ok(Vec::new());
     }
     listed.sort();
     listed.dedup();
-    let tables = Vec::from_iter(tables.iter().map(|(name, columns)| (*name, columns.unwrap_or(&listed))));
-    let all = all_columns(&mut from, &tables, false).filter(|_| is_outer)?;
+    let assumed = tables.iter().map(|(name, columns)| name.zip(columns.or((!has_natural).then_some(&listed))));
+    if let Some(all) = assumed.collect::<Option<Vec<_>>>().and_then(|tables| replace_common(select, &tables)) {
+        return Ok(all);
+    }
+    let has_star = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
+    let has_bare_name = walk::expressions(select, |expr| match expr {
+        Expr::Identifier(name) if has_natural || listed.contains(&name.value) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    let factors = select.from.iter_mut().flat_map(relations);
+    let qualifiers =
+        Vec::from_iter(factors.zip(tables).map(|(factor, (name, _))| name.cloned().or_else(|| window_input(factor))));
+    let may_be_null = outer_joins.into_iter().any(|(sides, is_right_preserved)| {
+        let [left, right] = sides.map(|side| qualifiers[side].iter());
+        if is_right_preserved { has_star || has_bare_name.is_break() } else { has_star && right.min() < left.max() }
+    });
+    // If all is known, the query has a mistake, which the planner reports.
+    if may_be_null && !(is_complete && is_plain) {
+        return Err(Diagnostic::new(Code::UnsupportedJoin, "an outer join with USING or NATURAL is not supported here")
+            .hint("write its condition with ON"));
+    }
+    Ok(Vec::new())
+}
+
+/// Without an alias, the columns of a window function keep the name of its input.
+fn window_input(factor: &TableFactor) -> Option<String> {
+    let TableFactor::Table { name, .. } = as_window_call(factor)?.ok()?.input else { return None };
+    Some(names::last(&name))
+}
+
+/// A join, and the positions of its left and right relations in FROM.
+struct Join<'a> {
+    operator: &'a mut JoinOperator,
+    sides: [Range<usize>; 2],
+}
+
+/// All joins of FROM, including those in parentheses.
+fn joins(from: &mut [TableWithJoins]) -> Vec<Join<'_>> {
+    fn add<'a>(from: &'a mut TableWithJoins, start: usize, all: &mut Vec<Join<'a>>) -> usize {
+        let mut end = nested(&mut from.relation).map_or(start + 1, |inner| add(inner, start, all));
+        for join in &mut from.joins {
+            let middle = end;
+            end = nested(&mut join.relation).map_or(middle + 1, |inner| add(inner, middle, all));
+            all.push(Join { operator: &mut join.join_operator, sides: [start..middle, middle..end] });
+        }
+        end
+    }
+    let (mut all, mut start) = (Vec::new(), 0);
+    for item in from {
+        start = add(item, start, &mut all);
+    }
+    all
+}
+
+/// Gives each common column its value, also in `*`, where it keeps its place.
+fn replace_common(select: &mut Select, tables: &[(&String, &Vec<String>)]) -> Option<Vec<Column>> {
+    let all = all_columns(&mut select.from.clone(), tables, false)?;
     let from = std::mem::take(&mut select.from);
     // For `*` it takes the table whose name sorts first.
     let first = tables.iter().map(|(name, _)| *name).min();
@@ -117,7 +174,7 @@ pub(crate) fn choose_sides(select: &mut Select, tables: &[(&String, Option<&Vec<
     }
     resolve_common(select, &all);
     select.from = from;
-    Some(())
+    Some(all)
 }
 
 fn item(column: &Column) -> SelectItem {
@@ -194,12 +251,6 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
     let condition = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
     *on = JoinConstraint::On(condition.unwrap_or(Expr::value(sqlparser::ast::Value::Boolean(true))));
     Some([columns, left, right].concat())
-}
-
-/// The one column of that name.
-fn position(name: &Ident, columns: &[Column]) -> Option<usize> {
-    let at = names::position(name, columns.iter().map(|column| column.name.as_str()))?;
-    (columns.iter().filter(|column| column.name == columns[at].name).count() == 1).then_some(at)
 }
 
 fn common<'c>(expr: &Expr, columns: &'c [Column]) -> Option<&'c Column> {
