@@ -70,7 +70,16 @@ WITH a (x) AS (VALUES (NULL), (2::int8), (3)), b (y) AS (VALUES (NULL), (2::int8
 SELECT *, to_jsonb(p) FROM items a LEFT JOIN LATERAL (SELECT nullif(b.id, 3000) AS k FROM items b WHERE b.id = a.id + 2999) p ON true WHERE a.id < 3 ORDER BY 1
 SELECT *, to_jsonb(items) FROM (VALUES (1), (0)) v (id) LEFT JOIN items USING (id) ORDER BY 1
 SELECT id, row_number() OVER (), rank() OVER (), count(*) OVER () AS n FROM (SELECT id FROM items WHERE id < 7 ORDER BY id % 3, price DESC) t ORDER BY 1
-SELECT array_agg(id), string_agg(name, ',' ORDER BY name), string_agg(name, '') > '' AS b FROM (SELECT id, name FROM items WHERE id < 5 ORDER BY id DESC) t
+SELECT id, row_number() OVER (), sum(id::int4) OVER (ROWS UNBOUNDED PRECEDING), max(id) OVER (ROWS 1 PRECEDING), count(*) OVER (RANGE CURRENT ROW) FROM (SELECT id FROM items WHERE id < 7 ORDER BY id % 3, price DESC) t
+SELECT id, count(*) OVER () FROM (SELECT id FROM items WHERE id < 20 ORDER BY id % 3, price DESC) t LIMIT 4 OFFSET 2
+SELECT json_agg(t) FROM (SELECT id, lag(id) OVER (), cume_dist() OVER () = 1 AS b FROM (SELECT id FROM items ORDER BY id DESC LIMIT 3) s) t
+SELECT id, max(id) OVER (PARTITION BY id % 2 ROWS UNBOUNDED PRECEDING) FROM (SELECT id FROM items WHERE id < 5 ORDER BY id DESC) t ORDER BY 1
+SELECT array_agg(id), string_agg(name, ',' ORDER BY name), length(string_agg(name, '; '))::int8 AS n FROM (SELECT id, name FROM items WHERE id < 5 ORDER BY id DESC) t
 SELECT array_remove(a, NULL) AS b, array_remove(a, '1.0') AS c, array_remove(a, '[ 2 ]'::jsonb) AS d FROM (VALUES (1, ARRAY['1'::jsonb, NULL, '[2]', '1']), (2, NULL), (3, ARRAY['1'::jsonb])) v (n, a) ORDER BY n
 SELECT to_json(id) || '1' AS a FROM items WHERE id = 1
+SELECT * FROM (SELECT id, max(name), count(*) FROM items WHERE id < 3 GROUP BY id) a JOIN (SELECT id, name FROM items) b USING (id) ORDER BY 1
+WITH t AS (SELECT id::text, upper(name) FROM items WHERE id < 12 ORDER BY id LIMIT 3) SELECT id, t.upper, to_jsonb(t) FROM t
+SELECT id, row_number FROM (SELECT *, row_number() OVER (ORDER BY id DESC) FROM items WHERE id < 3) t ORDER BY 1
 SELECT * FROM (VALUES (0), (1)) v LEFT JOIN (SELECT id AS column1, name FROM items) i USING (column1) ORDER BY 1
+SELECT * FROM (VALUES (0::int8), (1)) z NATURAL LEFT JOIN (SELECT id AS column1, name FROM items) i ORDER BY 1
+SELECT *, to_jsonb(b) FROM (SELECT id - 1 AS id, id AS x FROM items WHERE id < 3) z LEFT JOIN (SELECT id, name FROM items) b USING (id) ORDER BY 1

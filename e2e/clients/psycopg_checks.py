@@ -251,6 +251,14 @@ class Checks(unittest.TestCase):
     def test_a_row_holds_json_as_text(self):
         self.assertEqual(self.rows("SELECT named_struct('j', to_json(id)) FROM items WHERE id = 1"), [({"j": "1"},)])
 
+    def test_a_whole_row_beside_columns_with_equal_names(self):
+        tables = "(SELECT id FROM items WHERE id < 3) a LEFT JOIN (SELECT id FROM items) b ON b.id = a.id - 1"
+        self.assertEqual(self.rows(f"SELECT *, to_json(b) FROM {tables} ORDER BY 1"), [(1, None, None), (2, 1, {"id": 1})])
+
+    def test_a_subquery_keeps_the_names_that_a_query_uses(self):
+        self.assertEqual(self.rows('SELECT "count(*)" FROM (SELECT count(*) FROM items) t'), [(3000,)])
+        self.assertEqual(self.rows("SELECT abs FROM (SELECT abs(-id), 7 AS abs FROM items WHERE id = 1) t"), [(7,)])
+
     def test_series_and_arrays_take_parameters(self):
         days = [datetime(2024, 1, day) for day in (1, 2)]
         self.assertEqual(self.rows("SELECT * FROM generate_series(%s, %s, %s)", *days, timedelta(1)), [(day,) for day in days])
@@ -265,6 +273,9 @@ class Checks(unittest.TestCase):
             "SELECT to_json(r) FROM (SELECT ROW(id, to_jsonb(id)) AS r FROM items) t",
             "SELECT DISTINCT ROW(id, to_jsonb(id)) FROM items",
             "SELECT array_agg(id ORDER BY ROW(to_jsonb(id), id)) FROM items",
+            "SELECT id FROM (SELECT id, ROW(to_jsonb(id), id) AS r FROM items) t WHERE r < r",
+            "SELECT rank() OVER (ORDER BY ROW(to_jsonb(id), id)) FROM items",
+            "SELECT count(*) OVER (PARTITION BY ROW(to_jsonb(id), id)) FROM items",
             "SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY to_jsonb(id)) FROM items",
         ]:
             self.assertRaisesRegex(psycopg.Error, "distinct names|JSON", self.rows, sql)

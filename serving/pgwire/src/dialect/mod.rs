@@ -7,6 +7,7 @@ mod rewrite;
 mod rows;
 mod scalars;
 mod series;
+mod subquery_names;
 mod syntax;
 mod typing;
 

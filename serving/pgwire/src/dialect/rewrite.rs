@@ -13,8 +13,8 @@ use tiderace_base::error::Code;
 use tiderace_planner::plan::served::column_name;
 
 use super::rows::{FindView, Names, Table, add_marker, factors};
-use super::series;
 use super::syntax::{cast, declare, declare_keys, is_interval, parser, take};
+use super::{series, subquery_names};
 use crate::error::{Error, Result};
 use crate::limits::COLUMNS_MAX;
 use crate::values::types;
@@ -30,6 +30,7 @@ const JSON_BUILDERS: [&str; 7] =
 
 /// Returns the names of the functions that the query then calls.
 pub(crate) fn rewrite(query: &mut Query, views: FindView<'_>, parameters: &[Option<Type>]) -> Result<BTreeSet<String>> {
+    subquery_names::apply(query);
     let mut rewriter = Rewriter {
         names: Names { views, named: Vec::new() },
         parameters,
