@@ -4,7 +4,9 @@
 The goal is 90 % of concurrency / 20 ms. The time runs from the first request to the last response.
 """
 
-import socketserver
+import queue
+import select
+import socket
 import subprocess
 import sys
 import tempfile
@@ -14,22 +16,34 @@ import time
 DELAY_S = 0.02
 REQUESTS_PER_SLOT = 256
 RESPONSE = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"score":1}'
+waiting: queue.SimpleQueue[tuple[float, socket.socket]] = queue.SimpleQueue()
 served: list[tuple[float, float]] = []
 
 
-class Handler(socketserver.StreamRequestHandler):
-    def handle(self) -> None:
-        for line in self.rfile:
-            if line == b"\r\n":
-                start = time.monotonic()
-                time.sleep(DELAY_S)
-                served.append((start, time.monotonic()))
-                self.wfile.write(RESPONSE)
+def receive(listener: socket.socket) -> None:
+    """One thread for all connections, as a thread for each would take much of the machine."""
+    poll, connections = select.epoll(), {}
+    poll.register(listener, select.EPOLLIN)
+    while True:
+        for descriptor, _ in poll.poll():
+            if descriptor == listener.fileno():
+                connection = listener.accept()[0]
+                connections[connection.fileno()] = connection
+                poll.register(connection, select.EPOLLIN)
+            elif request := connections[descriptor].recv(4096):
+                if request.endswith(b"\r\n\r\n"):
+                    waiting.put((time.monotonic(), connections[descriptor]))
+            else:
+                connections.pop(descriptor).close()
 
 
-class Server(socketserver.ThreadingTCPServer):
-    daemon_threads = True
-    request_queue_size = 1024
+def respond() -> None:
+    while True:
+        start, connection = waiting.get()
+        if (rest_s := start + DELAY_S - time.monotonic()) > 0:
+            time.sleep(rest_s)
+        served.append((start, time.monotonic()))
+        connection.sendall(RESPONSE)
 
 
 def measure(program: str, port: int, concurrency: int) -> None:
@@ -54,8 +68,9 @@ def measure(program: str, port: int, concurrency: int) -> None:
 if __name__ == "__main__":
     if len(sys.argv) < 2:
         sys.exit(__doc__)
-    server = Server(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    server = socket.create_server(("127.0.0.1", 0), backlog=1024)
+    threading.Thread(target=receive, args=(server,), daemon=True).start()
+    threading.Thread(target=respond, daemon=True).start()
     print("| concurrent HTTP lookups | lookups/s | of the limit | the server's actual delay |\n|--:|--:|--:|--:|")
     for count in sys.argv[2:] or ["8", "32", "128"]:
-        measure(sys.argv[1], server.server_address[1], int(count))
+        measure(sys.argv[1], server.getsockname()[1], int(count))

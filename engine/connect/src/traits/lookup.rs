@@ -8,7 +8,7 @@ use arrow::array::RecordBatch;
 use crate::connect::{OptionSpec, OptionType, Options, Rejected, SourceRef};
 use crate::error::Result;
 
-/// The maximum number of keys per request.
+/// The maximum number of keys per request, unless [`LookupTable::keys_max`] gives another.
 pub const KEYS_MAX: usize = 1024;
 /// The maximum size of a response.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -22,13 +22,18 @@ pub trait LookupTable: std::fmt::Debug + Send + Sync {
     fn needs_whole_key(&self) -> bool {
         false
     }
+
+    /// The maximum number of keys for one [`LookupClient::find`]; at least 1.
+    fn keys_max(&self) -> usize {
+        KEYS_MAX
+    }
 }
 
 /// A connection to a [`LookupTable`]. It may block, for a bounded time.
 pub trait LookupClient: Send {
-    /// All rows that have one of `keys`, in any order, in the source's schema. There are 1 to [`KEYS_MAX`] keys, all different
-    /// and without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) the request is retried on a new
-    /// connection.
+    /// All rows that have one of `keys`, in any order, in the source's schema. There are 1 to [`LookupTable::keys_max`] keys,
+    /// all different and without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) the request is
+    /// retried on a new connection.
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch>;
 
     /// The stored rows that the last [`find`](Self::find) could not decode, and left out. They follow `on_error`.

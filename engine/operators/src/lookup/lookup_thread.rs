@@ -14,7 +14,7 @@ use super::cache::SharedCache;
 use super::index::{Index, TableRows};
 use super::retry::{Owner, Retry};
 use crate::connect::Rejected;
-use crate::connect::lookup::{ANSWER_BYTES_MAX, KEYS_MAX, LookupClient, LookupOptions, LookupRef};
+use crate::connect::lookup::{ANSWER_BYTES_MAX, LookupClient, LookupOptions, LookupRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
 use crate::state::{RowFormat, Rows};
@@ -133,7 +133,7 @@ impl Client {
         }
         drop(cache);
         let (cached_bytes, mut encoded, mut rejected) = (all.byte_len(), Rows::default(), Vec::new());
-        for part in missing.chunks(KEYS_MAX) {
+        for part in missing.chunks(self.table.keys_max()) {
             retry.check()?;
             let question = assemble(&self.key_schema, taken(wanted.columns(), &part.to_vec().into())?, part.len())?;
             let found = Index::new(retry.run(|| self.find(&question, &mut rejected))?, &self.found)?;

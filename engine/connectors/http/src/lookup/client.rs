@@ -9,7 +9,7 @@ use arrow::datatypes::SchemaRef;
 use reqwest::Method;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Rejected;
-use tiderace_connect::connect::lookup::{LookupClient, LookupTable};
+use tiderace_connect::connect::lookup::{KEYS_MAX, LookupClient, LookupTable};
 use tiderace_connect::format::cells::check_type;
 use tiderace_connect::format::records::RecordDecoder;
 use uuid::Uuid;
@@ -19,6 +19,11 @@ use super::fetch::{Call, Fetch};
 use super::settings::Settings;
 use crate::delivery::renamed;
 use crate::template::{Columns, Template};
+
+/// The slots run empty at the end of each `find`, so each should have this many requests to send.
+const REQUESTS_PER_SLOT: usize = 64;
+/// The responses of one `find` are in memory together.
+const KEYS_PER_FIND_MAX: usize = 8192;
 
 thread_local! {
     /// After an outage the join asks a new client for the same keys, on the same thread. That one continues here, so answers are
@@ -99,6 +104,10 @@ impl Lookup {
 impl LookupTable for Lookup {
     fn needs_whole_key(&self) -> bool {
         true
+    }
+
+    fn keys_max(&self) -> usize {
+        (self.settings.concurrency * self.settings.batch_keys.unwrap_or(1) * REQUESTS_PER_SLOT).clamp(KEYS_MAX, KEYS_PER_FIND_MAX)
     }
 
     fn connect(&self) -> Result<Box<dyn LookupClient>> {

@@ -139,6 +139,17 @@ fn concurrency_is_bounded_and_timeouts_free_their_slots() {
 }
 
 #[test]
+fn thousands_of_keys_find_their_own_rows() {
+    let server = Server::start(|request| {
+        reply(200, request.json().as_array().unwrap().iter().map(|key| json!({"v": key["id"].to_string()})).collect::<Value>())
+    });
+    let mut expected = Vec::from_iter((1..=10_000).map(|id| format!("{id}={id}")));
+    expected.sort();
+    let options = "'lookup-method' = 'POST', 'http.source.lookup.request.batch.size' = '300',";
+    assert_eq!(look_up(&server.url, options, expected.len(), "").unwrap(), expected);
+}
+
+#[test]
 fn a_batch_has_a_result_for_each_key() {
     let options =
         "'lookup-method' = 'POST', 'http.source.lookup.request.batch.size' = '2', 'http.source.lookup.result-type' = 'array',";
