@@ -1,13 +1,13 @@
 //! Columns from event numbers. Every value is a pure function of the settings, the seed and its event's number, and of nothing
 //! else, so that a column is the same on any core, whichever other columns are generated.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, Int64Array, StringViewBuilder, TimestampMicrosecondArray};
 
 use super::text::{ExtraSize, Text, fixed_bytes};
 use super::timeline::{Kind, Run, Timeline};
-use super::views::PoolViews;
+use super::views::{PoolViews, TextTable};
 use crate::connect::random::{RandomStream, below, below_wide, high, low};
 
 /// The first auction and the first person have this id.
@@ -133,14 +133,19 @@ impl Field {
 #[derive(Debug)]
 pub struct Generator {
     shape: Shape,
-    text: Text,
+    /// Takes milliseconds to build, which planning and jobs without text columns are spared.
+    text: OnceLock<Text>,
     prices: Prices,
 }
 
 impl Generator {
-    /// Creates a generator. Building its text takes a few milliseconds.
+    /// Creates a generator.
     pub fn new(shape: Shape) -> Self {
-        Self { text: Text::new(shape.seed), prices: Prices::new(), shape }
+        Self { text: OnceLock::new(), prices: Prices::new(), shape }
+    }
+
+    fn text(&self) -> &Text {
+        self.text.get_or_init(|| Text::new(self.shape.seed))
     }
 
     /// The same events, with the first one at `start_ms`.
@@ -196,14 +201,15 @@ impl Generator {
 
     fn person(&self, field: PersonField, runs: &[Run], rows: usize, made: &[(Field, ArrayRef)]) -> ArrayRef {
         let random = self.random(Kind::Person, field as u64);
+        let one_of = |table: &TextTable| Arc::new(table.take(runs, rows, |n| pick(random, n, table.len())));
         match field {
             PersonField::Id => {
                 let timeline = &self.shape.timeline;
                 ids(runs, rows, |run| timeline.last_person(Kind::Person, run))
             }
-            PersonField::Name => Arc::new(self.text.names.take(runs, rows, |n| pick(random, n, self.text.names.len()))),
-            PersonField::City => Arc::new(self.text.cities.take(runs, rows, |n| pick(random, n, self.text.cities.len()))),
-            PersonField::State => Arc::new(self.text.states.take(runs, rows, |n| pick(random, n, self.text.states.len()))),
+            PersonField::Name => one_of(&self.text().names),
+            PersonField::City => one_of(&self.text().cities),
+            PersonField::State => one_of(&self.text().states),
             PersonField::EmailAddress => texts(runs, rows, |n, text| {
                 Text::push_word(random, n, 7, text);
                 text.push('@');
@@ -300,12 +306,12 @@ impl Generator {
                 persons(runs, rows, |run| timeline.last_person(Kind::Bid, run), random, ratio, 1, FIRST_BIDDER_ID)
             }
             BidField::Price => longs(runs, rows, |n| self.prices.price(random.word(n))),
-            BidField::Channel => Arc::new(self.text.channels.take(runs, rows, channel)),
-            BidField::Url => Arc::new(self.text.urls.take(runs, rows, channel)),
+            BidField::Channel => Arc::new(self.text().channels.take(runs, rows, channel)),
+            BidField::Url => Arc::new(self.text().urls.take(runs, rows, channel)),
             BidField::DateTime => self.times(runs, rows),
             BidField::Extra => {
                 let size = ExtraSize::new(fixed_bytes(Kind::Bid), self.shape.average_bytes[Kind::Bid as usize]);
-                let mut column = PoolViews::new(&self.text.extra, rows);
+                let mut column = PoolViews::new(&self.text().extra, rows);
                 for run in runs {
                     for n in run.events.clone() {
                         let (offset, len) = size.cut(random.word(n));
@@ -318,7 +324,7 @@ impl Generator {
     }
 
     fn words(&self, random: RandomStream, runs: &[Run], rows: usize, end: usize) -> ArrayRef {
-        let mut column = PoolViews::new(&self.text.words, rows);
+        let mut column = PoolViews::new(&self.text().words, rows);
         for n in runs.iter().flat_map(|run| run.events.clone()) {
             let (offset, len) = Text::word_cut(random.word(n), end);
             column.push_trimmed(offset, len);
@@ -328,7 +334,7 @@ impl Generator {
 
     fn extra(&self, random: RandomStream, runs: &[Run], used: &[usize], kind: Kind) -> ArrayRef {
         let average = self.shape.average_bytes[kind as usize];
-        let mut column = PoolViews::new(&self.text.extra, used.len());
+        let mut column = PoolViews::new(&self.text().extra, used.len());
         for (n, used) in runs.iter().flat_map(|run| run.events.clone()).zip(used) {
             let (offset, len) = ExtraSize::new(*used, average).cut(random.word(n));
             column.push(offset, len);
