@@ -17,7 +17,7 @@ use tiderace_connect::connect::{JobRun, Rejected};
 use super::settings::Settings;
 use crate::client::{Fault, RESPONSE_BYTES_MAX, block_on};
 use crate::endpoint::{Outcome, Request};
-use crate::options::{LOOKUP_CONCURRENCY, NO_ROW_CODES};
+use crate::options::{LOOKUP_BATCH, LOOKUP_CONCURRENCY, NO_ROW_CODES};
 
 /// Longer pauses are logged.
 const QUIET_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -121,7 +121,8 @@ impl Fetch {
         let Some(body) = body.filter(|body| self.answer_bytes + body.len() <= ANSWER_BYTES_MAX) else {
             let message =
                 format!("responses for `{name}` exceed {RESPONSE_BYTES_MAX} bytes each, or {ANSWER_BYTES_MAX} bytes together");
-            let hint = format!("have the server return fewer rows or fields, or lower '{LOOKUP_CONCURRENCY}'");
+            let batches = batch_keys.map(|_| format!(" and '{LOOKUP_BATCH}'")).unwrap_or_default();
+            let hint = format!("have the server return fewer rows or fields, or lower '{LOOKUP_CONCURRENCY}'{batches}");
             return Err(Diagnostic::new(Code::LookupTooLarge, message).hint(hint));
         };
         self.answer_bytes += body.len();

@@ -51,6 +51,14 @@ fn a_response_may_omit_its_key_but_not_change_it() {
 }
 
 #[test]
+fn a_field_of_a_row_is_no_key() {
+    let sql = "CREATE TABLE r (k ROW<id INT>, v STRING) WITH (connector = 'http', format = 'json', url = 'http://127.0.0.1:9');
+        CREATE TABLE s (id INT, seen AS PROCTIME()) WITH (connector = 'datagen');
+        SELECT v FROM s JOIN r FOR SYSTEM_TIME AS OF s.seen ON r.k.id = s.id";
+    assert_fails(builder(sql).start().map(drop), "TR-1540", "no key for its requests");
+}
+
+#[test]
 fn a_boolean_constant_is_sent() {
     let server = Server::start(|_| reply(200, "\u{feff}{\"v\": \"a\"}"));
     for flag in [true, false] {
@@ -136,6 +144,15 @@ fn concurrency_is_bounded_and_timeouts_free_their_slots() {
     assert!(silent.requests().len() <= 2);
     let slow = Server::start(|request| (request.repeats > 0).then(|| reply(200, json!({"v": "a"}))));
     assert_eq!(look_up(&slow.url, options, 3, "").unwrap(), ["1=a", "2=a", "3=a"]);
+}
+
+#[test]
+fn large_batches_fill_every_slot() {
+    let options = "'lookup-method' = 'POST', 'http.source.lookup.request.batch.size' = '1024', 'lookup.max-retries' = '0',
+        'http.source.lookup.request.thread-pool.size' = '2', 'http.source.lookup.request.timeout' = '1 s',";
+    let silent = Server::start(|_| None);
+    assert_fails(look_up(&silent.url, options, 2048, ""), "TR-3006", "timed out");
+    assert_eq!(silent.requests().len(), 2);
 }
 
 #[test]

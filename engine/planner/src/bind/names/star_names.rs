@@ -482,6 +482,7 @@ fn names_of(item: &SelectItem, relations: &[Relation], is_batch: bool) -> Column
     match item {
         SelectItem::ExprWithAlias { alias, .. } => Some(vec![alias.value.clone()]),
         SelectItem::UnnamedExpr(expr) => {
+            // The marker that `sum` and `avg` get is not part of what the user wrote.
             let name = of_expr(expr).replace(&format!(" {AS_NUMBER} 0"), "");
             // The spelling of the definition wins.
             let mut same = relations.iter().flat_map(|relation| relation.columns.iter().flatten());

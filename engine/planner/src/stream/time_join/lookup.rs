@@ -8,7 +8,7 @@ use super::sides::{Sides, behind, key_position, origin, output, position};
 use crate::bind::join_marker::invalid;
 use crate::bind::table::in_table;
 use crate::compile::compile;
-use crate::connect::lookup::{Caching, LookupOptions};
+use crate::connect::lookup::{Caching, LookupOptions, LookupRef};
 use crate::connect::{Options, SourceRef, table_options};
 use crate::error::{Code, Result};
 use crate::operators::RowPolicy;
@@ -51,6 +51,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     // A source that follows checkpoints belongs to a run, and can't be opened separately.
     let can_be_held = capabilities.is_bounded && capabilities.is_append_only && capabilities.checkpoint_listener.is_none();
     if by_key.is_none() && !can_be_held {
+        if columns.is_empty() && single_column_lookups(&spec.source).any(|table| table.needs_whole_key()) {
+            let what = format!("this join has no key for its requests to `{name}`");
+            let hint = "compare a whole column of that table with `=`; declare a ROW's field as a column of its own";
+            return Err(builder.unsupported(Code::InvalidTimeJoin, &what, hint));
+        }
         return Ok(None);
     }
     let (mut options, policy) = read_options(builder, &name, is_broadcast, by_key.is_some())?;
@@ -168,9 +173,15 @@ fn with_flags_as_keys(builder: &Builder<'_>, join: &TimeJoin, sides: &Sides) -> 
 
 /// Whether the table can be queried by some key, and its options name no cache.
 fn is_uncached_database(builder: &Builder<'_>, name: &str, source: &SourceRef) -> bool {
-    let Some((table, lookups)) = builder.tables.planned.get(name).zip(source.capabilities().lookups) else { return false };
+    let Some(table) = builder.tables.planned.get(name) else { return false };
     let names_cache = table.def.options.iter().any(|(key, _)| key == "lookup.cache" || key.starts_with("lookup.full-cache."));
-    !names_cache && (0..source.planned().schema().fields().len()).any(|at| matches!(lookups.lookup(&[at]), Ok(Some(_))))
+    !names_cache && single_column_lookups(source).next().is_some()
+}
+
+/// A lookup table for each column by which `source` can be queried.
+fn single_column_lookups(source: &SourceRef) -> impl Iterator<Item = LookupRef> {
+    let lookups = source.capabilities().lookups;
+    (0..source.planned().schema().fields().len()).filter_map(move |at| lookups?.lookup(&[at]).ok()?)
 }
 
 /// Describes the LOOKUP hint for EXPLAIN.
