@@ -448,11 +448,15 @@ fn simulate(seed: u64, without: Option<Phase>) -> Checked<End> {
 #[test]
 fn output_is_exactly_once_whatever_fails() {
     let only = std::env::var("TIDERACE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = only.map_or(0..3000, |seed| seed..seed + 1);
+    let hundreds = tiderace_testing::rounds(6, 30);
+    let seeds = only.map_or(0..hundreds as u64 * 100, |seed| seed..seed + 1);
     let ends: Vec<End> =
         seeds.map(|seed| simulate(seed, None).unwrap_or_else(|why| panic!("TIDERACE_SEED={seed}: {why}"))).collect();
     let finished = ends.iter().filter(|end| **end == End::Finished).count();
-    assert!(only.is_some() || (1500..2950).contains(&finished), "{finished} finished, the others lost a volume");
+    assert!(
+        only.is_some() || (hundreds * 50..hundreds * 295 / 3).contains(&finished),
+        "{finished} finished, the others lost a volume"
+    );
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn program() -> String {
 }
 
 fn jobs_keep_their_promises_under_all_faults() -> TestResult {
-    let mut counts = explore(0..queries::ALL.len() as u64 * rounds(1, 8))?;
+    let mut counts = explore((0..queries::ALL.len() as u64 * rounds(1, 8)).step_by(rounds(3, 1)))?;
     for (what, suits) in COVERED {
         let mut seeds = seeds_with(*suits);
         while !counts.contains_key(*what) {

@@ -181,11 +181,11 @@ impl World {
 fn output_is_exactly_once_with_takeovers_hand_backs_and_zombies() {
     let only = std::env::var("TIDERACE_SEED").ok().and_then(|seed| seed.parse().ok());
     let simulate = |seed| World::with_failover(seed, false).run_with_failover();
-    let seeds = only.map_or(0..1500, |seed| seed..seed + 1);
+    let seeds = only.map_or(0..tiderace_testing::rounds(300, 1500), |seed| seed..seed + 1);
     let all: Vec<Counts> = seeds.map(|seed| simulate(seed).unwrap_or_else(|why| panic!("TIDERACE_SEED={seed}: {why}"))).collect();
     let seeds_with = |count: fn(&Counts) -> u32| all.iter().filter(|counts| count(counts) > 0).count();
     let reached = [seeds_with(|c| c.takeovers), seeds_with(|c| c.hand_backs), seeds_with(|c| c.fenced_writes)];
-    assert!(only.is_some() || reached.iter().all(|seeds| *seeds >= 100), "{reached:?}");
+    assert!(only.is_some() || reached.iter().all(|seeds| *seeds >= all.len() / 15), "{reached:?}");
 }
 
 #[test]

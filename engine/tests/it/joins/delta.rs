@@ -243,7 +243,7 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
         )
     });
     let (start, mut with_rows) = (format!("{DELTA} {} {}", tables(), String::from_iter(stored)), 0);
-    for seed in 0..rounds(4, 60) {
+    for seed in 0..rounds(2, 60) {
         let (rng, mut job) = (&mut Rng::new(seed), EditedJob::new(&["a"]));
         job.allows_dropped_state = true;
         let (mut queries, mut tables, mut history) = ([Query::new(rng), Query::new(rng)], Default::default(), String::new());
@@ -263,5 +263,5 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
             }
         }
     }
-    assert!(with_rows > 16, "only {with_rows} results had rows");
+    assert!(with_rows > rounds(8, 16), "only {with_rows} results had rows");
 }

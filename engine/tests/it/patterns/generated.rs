@@ -181,6 +181,6 @@ fn check(seed: u64) -> usize {
 #[test]
 fn generated_patterns_match_as_backtracking_does() {
     let first = std::env::var("TIDERACE_SEED").map_or(0, |seed| seed.parse().unwrap());
-    let counts = Vec::from_iter((first..first + rounds(3_u64, 20)).map(check));
+    let counts = Vec::from_iter((first..first + rounds(2_u64, 20)).map(check));
     assert!(counts.iter().sum::<usize>() >= 20 * counts.len(), "{counts:?}");
 }

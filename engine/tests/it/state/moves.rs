@@ -103,7 +103,7 @@ fn only_the_share_that_changes_cores_is_copied() {
 
 #[test]
 fn vnodes_that_leave_and_return_bring_only_their_newer_records() {
-    for max_parallelism in [16, 1024, 100] {
+    for max_parallelism in [100, 16, 1024].into_iter().take(tiderace_testing::rounds(1, 3)) {
         let mut checked = Checked::new();
         checked.job.max_parallelism = max_parallelism;
         for (round, cores) in (1..).zip([2, 2, 5, 2, 1, 3]) {

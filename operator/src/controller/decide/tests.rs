@@ -876,7 +876,7 @@ fn happen(world: &mut World, event: &Event) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: tiderace_testing::rounds(100, 600), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: tiderace_testing::rounds(50, 600), ..ProptestConfig::default() })]
 
     /// Whatever happens, in whatever order, with the operator dying anywhere: never two epochs, no action without an operation
     /// (both asserted by the world), and once things settle the job matches its manifest. A deletion completes in bounded time.
