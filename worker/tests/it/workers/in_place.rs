@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::JoinJob;
 use super::copies::await_copies;
 use super::failover::{ON_S3, await_takeover, lose_with_volume, order, pods_with_s3};
 use super::pods::Pods;
+use super::{JoinJob, holds, until};
 
 const VARIABLE: &str = "TIDERACE_RESCALE";
 
@@ -25,8 +25,26 @@ fn prefetch(pods: &Pods, workers: usize, absent: &Value) -> u64 {
     let epoch = &pods.await_status(present(workers, absent).next().unwrap(), is_committed)["epoch"];
     let request = json!({"epoch": epoch, "workers": workers, "absent": absent}).to_string();
     present(workers, absent).for_each(|pod| drop(pods.call(pod, "POST", "/v1/prefetch", &request)));
-    let done = present(workers, absent).map(|pod| pods.await_status(pod, |status| status["prefetch"]["isDone"] == true));
-    done.map(|status| status["prefetch"]["bytes"].as_u64().unwrap()).sum()
+    // A pod may still report on an earlier request.
+    let is_done = |status: &Value| status["prefetch"]["request"]["workers"] == workers && status["prefetch"]["isDone"] == true;
+    present(workers, absent).map(|pod| prefetched_bytes(&pods.await_status(pod, is_done))).sum()
+}
+
+fn prefetched_bytes(status: &Value) -> u64 {
+    status["prefetch"]["bytes"].as_u64().unwrap()
+}
+
+/// Waits until a pod has prefetched more than `bytes`, and then nothing during ten checkpoints of the idle job, which leave time for
+/// several passes. Returns all its bytes.
+fn await_prefetch_of_new_rows(pods: &Pods, pod: usize, bytes: u64) -> u64 {
+    let checkpoints = |status: &Value| status["checkpointsCompleted"].as_u64().unwrap();
+    until("the prefetch to catch up", || {
+        let before = prefetched_bytes(&pods.await_status(pod, |status| prefetched_bytes(status) > bytes));
+        let wanted = checkpoints(&pods.status(0)) + 10;
+        pods.await_status(0, |status| checkpoints(status) >= wanted);
+        let after = prefetched_bytes(&pods.status(pod));
+        holds(after == before, (before, after)).map(|()| after)
+    })
 }
 
 pub(super) fn is_committed(status: &Value) -> bool {
@@ -153,9 +171,11 @@ fn new_vnodes_are_fetched_and_loaded_while_rows_flow() {
     // A request that is replaced leaves nothing behind for the next.
     prefetch(&pods, 2, &json!([]));
     for (workers, importer) in [(4, 3), (2, 1)] {
-        let early_bytes = prefetch(&pods, workers, &json!([]));
+        prefetch(&pods, workers, &json!([]));
+        let first_bytes = prefetched_bytes(&pods.status(importer));
         job.make_progress();
         job.await_all_rows();
+        let early_bytes = await_prefetch_of_new_rows(&pods, importer, first_bytes);
         let earlier = logged(&pods, importer, "fetched vnodes", "bytes").len();
         rescale(&mut pods, workers);
         let late = logged(&pods, importer, "fetched vnodes", "bytes").split_off(earlier);
