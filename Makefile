@@ -81,7 +81,7 @@ rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 
 build-tests:
-	@[ -d "$(CARGO_TARGET_DIR)/debug" ] || echo "The first run compiles for about 25 minutes on two cores, and needs about 19 GiB of disk, most of it in $(CACHE)."
+	@[ -d "$(CARGO_TARGET_DIR)/debug" ] || echo "The first run compiles for about 30 minutes on two cores, and needs up to 30 GiB of disk, most of it in $(CACHE)."
 	cargo build --workspace --locked --bins --tests
 
 build-all:
