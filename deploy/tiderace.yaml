@@ -2455,7 +2455,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   podSelector:
@@ -2477,7 +2477,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   maxUnavailable: 1
@@ -2495,7 +2495,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2505,7 +2505,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -2727,7 +2727,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -2744,7 +2744,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -2760,7 +2760,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tiderace-operator}
 subjects:
@@ -2777,7 +2777,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -2805,7 +2805,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: tiderace-operator}
 subjects:
@@ -2821,7 +2821,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/part-of: tiderace
     app.kubernetes.io/component: operator
 spec:
@@ -2836,7 +2836,7 @@ spec:
       labels:
         app.kubernetes.io/name: tiderace
         app.kubernetes.io/instance: tiderace
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/part-of: tiderace
         app.kubernetes.io/component: operator
       annotations:
@@ -2851,11 +2851,11 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: ghcr.io/tiderace/tiderace-operator:0.3.0
+          image: ghcr.io/tiderace/tiderace-operator:0.4.0
           imagePullPolicy: IfNotPresent
           args:
             - run
-            - --default-image=ghcr.io/tiderace/tiderace:0.3.0
+            - --default-image=ghcr.io/tiderace/tiderace:0.4.0
             - --image-pull-policy=IfNotPresent
             - --lease-name=tiderace-operator
             - --lease-namespace=$(POD_NAMESPACE)

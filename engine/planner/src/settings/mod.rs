@@ -64,7 +64,7 @@ pub const SETTINGS: &[OptionSpec] = &[
     OptionSpec::new("join.state-ttl.retract", OptionType::Bool).default("true")
         .doc("Whether a join retracts the results of an expired row. false: keep them, as Flink does."),
     OptionSpec::new(version::SETTING, OptionType::Integer)
-        .doc("Version of the planner's rules, 1 to 3. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest."),
+        .doc("Version of the planner's rules, 1 to 4. If unset, a job resumes with the version of its checkpoint, and a new job gets the newest."),
     OptionSpec::new(resync::SETTING, OptionType::Text)
         .doc("Any text. When it changes, the job reads again all sources that begin with a snapshot, and reconciles their targets."),
     OptionSpec::new("resync.*", OptionType::Text)

@@ -171,7 +171,7 @@ impl PlanVersion {
     /// The version of Tiderace 0.1.0, and of checkpoints that record none.
     pub const FIRST: Self = Self(1);
     /// The version for new jobs.
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// The version with this number, if there is one.
     #[must_use]
