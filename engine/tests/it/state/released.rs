@@ -91,6 +91,11 @@ fn operators_go_on_from_checkpoints_of_format_3() {
     all_go_on(3, |cores| cores);
 }
 
+#[test]
+fn operators_go_on_from_checkpoints_of_format_4() {
+    all_go_on(4, |cores| cores);
+}
+
 /// From six cores on, core 0 doesn't own the vnode of the empty key.
 #[test]
 fn operators_go_on_from_checkpoints_of_format_2_on_other_cores() {
@@ -100,6 +105,11 @@ fn operators_go_on_from_checkpoints_of_format_2_on_other_cores() {
 #[test]
 fn operators_go_on_from_checkpoints_of_format_3_on_other_cores() {
     all_go_on(3, |cores| if cores == 1 { 6 } else { 3 });
+}
+
+#[test]
+fn operators_go_on_from_checkpoints_of_format_4_on_other_cores() {
+    all_go_on(4, |cores| if cores == 1 { 6 } else { 3 });
 }
 
 fn all_go_on(format: u32, rescale: fn(usize) -> usize) {

@@ -427,17 +427,19 @@ fn the_example_counts_clicks() {
 
 #[test]
 fn the_log_and_the_idempotency_keys_of_a_release_are_read() {
-    let folder = tempfile::tempdir().unwrap();
-    crate::released::unpack("webhook", folder.path());
-    let sql = std::fs::read_to_string(folder.path().join("job.sql")).unwrap();
-    // The keys date from the recording.
-    let sql = sql.replace("'csv'", "'csv', 'idempotency.retention' = '36500 d'");
-    let job = Served::start(folder.path(), &sql, &["--checkpoint-dir=checkpoints"]);
-    for (n, is_duplicate) in [(1, true), (100, true), (1000, false)] {
-        let (status, body) = answer(to(&job, "t").header("Idempotency-Key", n).body(n.to_string()));
-        assert_eq!((status, body["duplicate"] == true), (200, is_duplicate), "{body}");
+    for format in crate::released::FORMATS {
+        let folder = tempfile::tempdir().unwrap();
+        crate::released::unpack(format, "webhook", folder.path());
+        let sql = std::fs::read_to_string(folder.path().join("job.sql")).unwrap();
+        // The keys date from the recording.
+        let sql = sql.replace("'csv'", "'csv', 'idempotency.retention' = '36500 d'");
+        let job = Served::start(folder.path(), &sql, &["--checkpoint-dir=checkpoints"]);
+        for (n, is_duplicate) in [(1, true), (100, true), (1000, false)] {
+            let (status, body) = answer(to(&job, "t").header("Idempotency-Key", n).body(n.to_string()));
+            assert_eq!((status, body["duplicate"] == true), (200, is_duplicate), "{body}");
+        }
+        job.await_rows("SELECT * FROM totals", &["4|1111"]);
     }
-    job.await_rows("SELECT * FROM totals", &["4|1111"]);
 }
 
 #[cfg(feature = "http")]

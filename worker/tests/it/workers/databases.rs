@@ -425,6 +425,21 @@ fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
 }
 
 #[test]
+fn a_copy_of_a_release_goes_on_from_its_position() {
+    let (Some(server), site) = (Mysql::empty(), Site::new()) else { return };
+    crate::released::unpack(4, "database", &site.path(""));
+    server.sql(&std::fs::read_to_string(site.path("server.sql")).unwrap());
+    // A new snapshot would show this change, which the log doesn't have.
+    server.sql("SET sql_log_bin = 0; UPDATE shop.a SET n = 0 WHERE id = 2");
+    server.sql("USE shop; DELETE FROM a WHERE id = 1; INSERT INTO a VALUES (4, 40); UPDATE b SET name = 'uno'");
+
+    let mut job = site.start(&format!("run job.sql -D port={} --cores 1 --checkpoint-dir checkpoints", server.port));
+    job.until("the changes of a", || in_lake(&site, "lake/a", "id, n") == ["2|20", "3|30", "4|40"]);
+    job.until("the change of b", || in_lake(&site, "lake/b", "id, name") == ["1|uno"]);
+    job.stop();
+}
+
+#[test]
 fn pods_ask_for_a_new_order_when_tables_change() {
     let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
     source.sql("CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 10), (2, 20)");
