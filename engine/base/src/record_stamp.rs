@@ -50,3 +50,39 @@ impl RecordStamp {
         })
     }
 }
+
+/// Tells the rows of one key apart by all their fields, also those that the job doesn't read. In a column of stamps, it follows the
+/// stamp of each row whose format has whole rows.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RowImage {
+    /// The same for a new row and for the old row of its next change.
+    pub hash: u32,
+    /// No delete will come for the key's previous row, as with a snapshot, or an update without its old row.
+    pub overwrites: bool,
+}
+
+impl RowImage {
+    /// The length of an encoded image.
+    pub const BYTES: usize = 5;
+
+    /// The image of a row as its record has it.
+    #[must_use]
+    pub fn of(row: &[u8]) -> Self {
+        Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, overwrites: false }
+    }
+
+    /// Its form in a column.
+    #[must_use]
+    pub fn encode(self) -> [u8; Self::BYTES] {
+        let [a, b, c, d] = self.hash.to_le_bytes();
+        [a, b, c, d, u8::from(self.overwrites)]
+    }
+
+    /// Reads the image after the stamp at the start of `bytes`.
+    #[must_use]
+    pub fn after_stamp(bytes: &[u8]) -> Option<Self> {
+        let [a, b, c, d, overwrites] = *bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
+        Some(Self { hash: u32::from_le_bytes([a, b, c, d]), overwrites: overwrites != 0 })
+    }
+}

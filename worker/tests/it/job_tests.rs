@@ -67,6 +67,31 @@ fn the_examples_are_tested() {
 }
 
 #[test]
+#[cfg(feature = "kafka")]
+fn a_topic_that_is_read_as_upserts_takes_given_rows() {
+    let tests = "\
+cases:
+  - name: the last row of each key counts
+    given:
+      stock:
+        - {item: pen, n: 1}
+        - {item: ink, n: 20}
+        - -D: {item: pen, n: 1}
+        - {item: pen, n: 300}
+    expect:
+      result1: [{total: 320}]
+";
+    for options in ["'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json'", "'kafka', 'format' = 'debezium-json'"] {
+        let sql = format!(
+            "CREATE TABLE stock (item STRING, n INT, PRIMARY KEY (item) NOT ENFORCED)
+             WITH ('connector' = {options}, 'topic' = 'stock', 'properties.bootstrap.servers' = '127.0.0.1:1');
+             SELECT sum(n) AS total FROM stock;"
+        );
+        Jobs::new(&sql, tests).pass();
+    }
+}
+
+#[test]
 fn lateness_and_open_windows_are_tested_and_nothing_outside_is_touched() {
     let tests = "\
 cases:

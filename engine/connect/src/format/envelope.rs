@@ -9,6 +9,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use arrow::error::ArrowError;
 use serde_json::Value;
+use tiderace_base::record_stamp::RowImage;
 
 use super::binlog::{CANAL, MAXWELL};
 use super::columns::{Decode, FieldSet};
@@ -102,6 +103,10 @@ impl<D: Enveloped> LineDecoder for WithMetadata<D> {
 
     fn take_unchanged(&mut self) -> Option<Vec<usize>> {
         self.rows.take_unchanged()
+    }
+
+    fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
+        self.rows.row_images(text, images)
     }
 
     fn kept<'a>(&self, record: &'a [u8]) -> &'a [u8] {

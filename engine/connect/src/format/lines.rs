@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use arrow::array::{BooleanArray, RecordBatch};
+use tiderace_base::record_stamp::RowImage;
 
 use super::scalar::as_text;
 use crate::batch::Weights;
@@ -54,6 +55,11 @@ pub trait LineDecoder: Send {
     /// The columns that the last line lacks, if it was such an update.
     fn take_unchanged(&mut self) -> Option<Vec<usize>> {
         None
+    }
+    /// Appends the image of each row of a line that was decoded, if the format has old rows.
+    #[doc(hidden)]
+    fn row_images(&mut self, _text: &str, _images: &mut Vec<RowImage>) -> Decode<()> {
+        Ok(())
     }
     /// Whether a line of nothing but white space is a record too.
     fn takes_blank_lines(&self) -> bool {
@@ -300,6 +306,13 @@ impl<D: LineDecoder> super::records::RecordDecoder for LineFramer<D> {
         self.decoder.accept_unchanged();
         super::records::RecordDecoder::push(self, ordinal, record);
         self.decoder.take_unchanged()
+    }
+
+    fn row_images(&mut self, record: &[u8], images: &mut Vec<RowImage>) {
+        if let Some(text) = as_text(record) {
+            // A record that was decoded has no flaw, and its rows could do without images.
+            let _ = self.decoder.row_images(text, images);
+        }
     }
 
     fn finish(&mut self) -> Result<Decoded> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, SchemaRef};
+use tiderace_base::record_stamp::RowImage;
 
 use super::filter::RowFilter;
 use super::{Decoded, FormatSpec};
@@ -83,6 +84,10 @@ pub trait RecordDecoder: Send {
         self.push(ordinal, record);
         None
     }
+    /// Appends the image of each row that a decoded record has become, if the format has old rows. Call [`Self::set_schema_header`]
+    /// first.
+    #[doc(hidden)]
+    fn row_images(&mut self, _record: &[u8], _images: &mut Vec<RowImage>) {}
     /// Takes all buffered output. [`Decoded::lines`] has the ordinal of each row.
     fn finish(&mut self) -> Result<Decoded>;
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Result};
+use tiderace_base::record_stamp::RowImage;
 use tiderace_connect::connect::Rejected;
 use tiderace_connect::format::Decoded;
 use tiderace_connect::format::columns::{Decode, FieldSet, flaw};
@@ -34,6 +35,10 @@ pub trait RowReader: Send {
     /// Like [`Self::read`]; see [`RecordDecoder::push_upsert`].
     fn read_upsert(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<Option<Vec<usize>>> {
         self.read(record, fields, weights).map(|()| None)
+    }
+    /// See [`RecordDecoder::row_images`].
+    fn row_images(&self, _record: &[u8], _images: &mut Vec<RowImage>) -> Decode<()> {
+        Ok(())
     }
 }
 
@@ -142,6 +147,20 @@ enum Readers {
 }
 
 impl Readers {
+    /// The reader of a record's schema, and the record after its schema id.
+    fn of<'r>(&mut self, record: &'r [u8], framing: &'r mut Framing) -> Decode<(&mut Box<dyn RowReader>, &'r [u8])> {
+        let known = match self {
+            Self::One(reader) => return Ok((reader, record)),
+            Self::ById { known, .. } => known,
+        };
+        let (id, rest) = framing.split(record)?;
+        match known.get_mut(&id) {
+            Some(Ok(reader)) => Ok((reader, rest)),
+            Some(Err(why)) => flaw(Code::UnusableSchema, format!("cannot use the record's schema {id}: {why}")),
+            None => flaw(Code::UnusableSchema, format!("the record's schema {id} was not found in the registry")),
+        }
+    }
+
     /// The reader that can stage a record without a schema header, and the record after its schema id.
     fn staging(&self, input: &[u8], record: &Range<usize>) -> Option<(&dyn RowReader, Range<usize>)> {
         let (reader, start) = match self {
@@ -172,21 +191,7 @@ impl Decoder {
 
     fn read(&mut self, record: &[u8], is_upsert: bool) -> Decode<Option<Vec<usize>>> {
         self.tally.check_size(record)?;
-        let (reader, rest) = match &mut self.readers {
-            Readers::One(reader) => (reader, record),
-            Readers::ById { known, .. } => {
-                let (id, rest) = self.framing.split(record)?;
-                match known.get_mut(&id) {
-                    Some(Ok(reader)) => (reader, rest),
-                    Some(Err(why)) => {
-                        return flaw(Code::UnusableSchema, format!("cannot use the record's schema {id}: {why}"));
-                    }
-                    None => {
-                        return flaw(Code::UnusableSchema, format!("the record's schema {id} was not found in the registry"));
-                    }
-                }
-            }
-        };
+        let (reader, rest) = self.readers.of(record, &mut self.framing)?;
         let (fields, weights) = (&mut self.fields, &mut self.tally.weights);
         if is_upsert { reader.read_upsert(rest, fields, weights) } else { reader.read(rest, fields, weights).map(|()| None) }
     }
@@ -248,6 +253,11 @@ impl RecordDecoder for Decoder {
 
     fn push_upsert(&mut self, ordinal: u64, record: &[u8]) -> Option<Vec<usize>> {
         self.decode(ordinal, record, true)
+    }
+
+    fn row_images(&mut self, record: &[u8], images: &mut Vec<RowImage>) {
+        // A record that was decoded has no flaw, and its rows could do without images.
+        let _ = self.readers.of(record, &mut self.framing).and_then(|(reader, rest)| reader.row_images(rest, images));
     }
 
     fn finish(&mut self) -> Result<Decoded> {

@@ -1,6 +1,7 @@
 //! Operators that reconcile a changelog with what its source omits and what a keyed sink can express.
 
 mod deleted_keys;
+mod newest_record;
 mod restore_metadata;
 mod row_times;
 mod unchanged;

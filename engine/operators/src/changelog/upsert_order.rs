@@ -1,14 +1,16 @@
-//! Drops an upsert if a newer one of its key has already come from another partition, as after a topic has gained partitions.
+//! Drops the upserts that don't concern a key's current row: those that are older than one from another partition, as after a topic
+//! has gained partitions, and the delete of a row that the next row of its key has already replaced.
 
 use std::cmp::Ordering;
 
-use arrow::array::{Array, AsArray, UInt32Array};
+use arrow::array::{Array, AsArray, BinaryViewArray, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::SchemaRef;
-use tiderace_base::record_stamp::RecordStamp;
+use tiderace_base::record_stamp::{RecordStamp, RowImage};
 use tiderace_storage::{RecordRef, TableId};
 
-use crate::batch::DeltaBatch;
+use super::newest_record::{NewestRecord, Upsert};
+use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
@@ -17,11 +19,6 @@ use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_
 
 /// Covers the greatest difference between two workers' clocks, and the delay of a producer that still uses the old partition.
 const MARGIN_S: i64 = 15 * 60;
-
-/// Flags, in the byte after a stored stamp.
-const DELETED: u8 = 1;
-/// The key's row has values that its partition's records left out as unchanged.
-const INHERITS_VALUES: u8 = 2;
 
 /// The parameters of an [`UpsertOrder`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,25 +45,69 @@ impl UpsertOrderPlan {
         Self { table, input, key, stamps, consistency, needs_history: false }
     }
 
-    /// Whether `new` replaces `last`, which has `flags` and is of another partition.
-    fn replaces(&self, (new, is_delete): (&RecordStamp, bool), last: &RecordStamp, flags: u8) -> Result<bool> {
-        if i64::from(last.read_s) + MARGIN_S <= i64::from(new.complete_s) {
+    /// Whether `new` replaces `last`, which is of another partition. `is_deleted` tells whether a row's delete is next to come.
+    fn replaces(
+        &self,
+        new: &Upsert,
+        last: &NewestRecord,
+        is_deleted: impl Fn(Option<u32>, &RecordStamp) -> bool,
+    ) -> Result<bool> {
+        if i64::from(last.stamp.read_s) + MARGIN_S <= i64::from(new.stamp.complete_s) {
             return Ok(true);
         }
-        let order = new.time_ms.cmp(&last.time_ms);
-        let is_same = new.value_hash == last.value_hash || is_delete && flags == DELETED && !self.needs_history;
+        let order = new.stamp.time_ms.cmp(&last.stamp.time_ms);
+        // A key that moves within a millisecond is ordered by its rows.
+        if order.is_eq() && last.is_traced {
+            if last.is_deleted_by(new) || new.adds_row() && (last.is_deleted || is_deleted(last.hash, &last.stamp)) {
+                return Ok(true);
+            }
+            if new.adds_row() && !self.needs_history && is_deleted(new.hash(), &new.stamp) {
+                return Ok(false);
+            }
+        }
+
+        let is_same = new.stamp.value_hash == last.stamp.value_hash || new.is_delete && last.is_deleted && !self.needs_history;
         let doubt = match order {
             _ if self.consistency == Consistency::Lenient || is_same => return Ok(order.is_ge()),
             Ordering::Equal => "two of its records have the same timestamp",
-            Ordering::Less if flags & INHERITS_VALUES != 0 => "an update that omits unchanged values came before an older record",
+            Ordering::Less if last.inherits_values => "an update that omits unchanged values came before an older record",
             Ordering::Less if self.needs_history => "a temporal join got a newer version before an older one",
             Ordering::Less | Ordering::Greater => return Ok(order.is_ge()),
         };
-        let message = format!("table `{}` has a key in more than one partition, and {doubt} ({} ms)", self.table, new.time_ms);
+        let message =
+            format!("table `{}` has a key in more than one partition, and {doubt} ({} ms)", self.table, new.stamp.time_ms);
         Err(Diagnostic::new(Code::RecordsGone, message).hint(
             "have the producer write all current rows to a new topic, partitioned by the primary key, and read that; or, to go on \
              although such keys may have wrong values, SET 'consistency' = 'lenient'",
         ))
+    }
+}
+
+/// The rows of a batch, with its hidden columns.
+struct Upserts<'a> {
+    keys: &'a Keys,
+    weights: &'a Weights,
+    stamps: &'a BinaryViewArray,
+    marks: Option<&'a BinaryViewArray>,
+}
+
+impl Upserts<'_> {
+    fn get(&self, at: usize) -> Result<Upsert> {
+        let bytes = self.stamps.value(at);
+        Ok(Upsert {
+            stamp: RecordStamp::decode(bytes).ok_or_else(|| Diagnostic::internal("an upsert has no stamp"))?,
+            image: RowImage::after_stamp(bytes),
+            is_delete: self.weights.get(at) < 0,
+            omits_values: self.marks.is_some_and(|marks| marks.is_valid(at) && marks.value(at).iter().any(|byte| *byte != 0)),
+        })
+    }
+
+    /// Whether a row after `at` deletes the row of that key which has this hash and came from the partition of `stamp`.
+    fn deletes_later(&self, at: usize, hash: Option<u32>, stamp: &RecordStamp) -> bool {
+        let has_key =
+            |later: &usize| self.keys.hashes[*later] == self.keys.hashes[at] && self.keys.key(*later) == self.keys.key(at);
+        let mut of_key = (at + 1..self.stamps.len()).filter(has_key).filter_map(|later| self.get(later).ok());
+        of_key.any(|later| later.is_delete && later.hash() == hash && later.stamp.partition == stamp.partition)
     }
 }
 
@@ -83,6 +124,7 @@ pub struct UpsertOrder {
     keys: Keys,
     found: Vec<Option<RecordRef>>,
     passed: Vec<u32>,
+    stored: Vec<u8>,
     due: Due,
 }
 
@@ -100,6 +142,7 @@ impl UpsertOrder {
             keys: Keys::default(),
             found: Vec::new(),
             passed: Vec::new(),
+            stored: Vec::new(),
             due: Due::default(),
         })
     }
@@ -122,38 +165,45 @@ impl Operator for UpsertOrder {
     fn on_delta(&mut self, _port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         let stamps = batch.rows.remove_column(self.plan.stamps);
-        let stamps = stamps.as_binary_view();
+        // The rows that a test gives a table come in order, from no partition.
+        if stamps.null_count() == stamps.len() {
+            out.emit(PORT_MAIN, batch);
+            return Ok(());
+        }
         let marks = batch.rows.columns().get(self.plan.stamps).map(AsArray::as_binary_view);
+        let upserts = Upserts { keys: &self.keys, weights: &batch.weights, stamps: stamps.as_binary_view(), marks };
+
         // Prefetches the records. A key may occur twice, so each is looked up again.
         self.found.clear();
         cx.shard.point(self.newest, 0).find(&self.keys.as_batch(), &mut self.found);
         self.passed.clear();
         for at in 0..batch.num_rows() {
-            let (hash, key, is_delete) = (self.keys.hashes[at], self.keys.key(at), batch.weights.get(at) < 0);
-            let new = RecordStamp::decode(stamps.value(at)).ok_or_else(|| Diagnostic::internal("an upsert has no stamp"))?;
-            self.complete_s = self.complete_s.max(new.complete_s);
+            let hash = self.keys.hashes[at];
+            let key = self.keys.key(at);
+            let new = upserts.get(at)?;
+            self.complete_s = self.complete_s.max(new.stamp.complete_s);
+
             let table = cx.shard.point(self.newest, 0);
-            let last = table.get(hash, key).and_then(|stored| RecordStamp::decode(stored).zip(stored.last().copied()));
-            let inherited = match last {
-                Some((last, flags)) if last.partition == new.partition => flags & INHERITS_VALUES,
-                Some((last, flags)) if !self.plan.replaces((&new, is_delete), &last, flags)? => continue,
-                _ => INHERITS_VALUES,
-            };
-            self.passed.push(at as u32);
-            let omits_values = marks.is_some_and(|marks| marks.is_valid(at) && marks.value(at).iter().any(|byte| *byte != 0));
-            let flags = match (is_delete, omits_values) {
-                (true, _) => DELETED,
-                (false, true) => inherited,
-                (false, false) => 0,
-            };
-            let mut stored = [flags; RecordStamp::BYTES + 1];
-            stored[..RecordStamp::BYTES].copy_from_slice(&new.encode());
-            table.put(hash, key, &stored);
-            if let Some((last, DELETED)) = last {
-                self.deleted.cancel(cx.shard, last.read_s.into(), hash, key);
+            let mut last = table.get(hash, key).and_then(NewestRecord::decode);
+            if let Some(last) = &mut last {
+                let is_deleted = |row: Option<u32>, stamp: &RecordStamp| upserts.deletes_later(at, row, stamp);
+                let has_moved = last.stamp.partition != new.stamp.partition;
+                if last.absorbs(&new) || has_moved && !self.plan.replaces(&new, last, is_deleted)? {
+                    last.skip(&new);
+                    last.encode(&mut self.stored);
+                    table.put(hash, key, &self.stored);
+                    continue;
+                }
             }
-            if flags == DELETED {
-                self.deleted.set(cx.shard, new.read_s.into(), hash, key, &[]);
+
+            self.passed.push(at as u32);
+            NewestRecord::after(last.as_ref(), &new).encode(&mut self.stored);
+            table.put(hash, key, &self.stored);
+            if let Some(last) = last.filter(|last| last.is_deleted) {
+                self.deleted.cancel(cx.shard, last.stamp.read_s.into(), hash, key);
+            }
+            if new.is_delete {
+                self.deleted.set(cx.shard, new.stamp.read_s.into(), hash, key, &[]);
             }
         }
         if self.passed.len() < batch.num_rows() {
@@ -180,7 +230,6 @@ mod tests {
     use tiderace_storage::{Shard, ShardOptions};
 
     use super::*;
-    use crate::batch::Weights;
     use crate::ids::{CoreId, Epoch};
     use crate::{RowAccounts, Watermark};
 

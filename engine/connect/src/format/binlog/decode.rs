@@ -6,6 +6,7 @@ use arrow::datatypes::{FieldRef, SchemaRef};
 use regex::Regex;
 use serde_json::Value;
 use smallvec::SmallVec;
+use tiderace_base::record_stamp::RowImage;
 
 use super::statements::removes_rows;
 use super::{BinlogFormat, Producer};
@@ -130,8 +131,8 @@ impl BinlogLines {
         Ok(())
     }
 
-    /// Reads the row as it was before an update.
-    fn read_old_row(&mut self, new: &str, old: &str) -> Decode<()> {
+    /// Writes the row as it was before an update to `old_row`.
+    fn compose_old_row(&mut self, new: &str, old: &str) -> Decode<()> {
         let (row, mut changed) = (&mut self.old_row, Texts::new());
         row.clear();
         row.push('{');
@@ -146,7 +147,7 @@ impl BinlogLines {
         })?;
         row.truncate(row.trim_end_matches(',').len());
         row.push('}');
-        self.reader.encoded_record(row)
+        Ok(())
     }
 }
 
@@ -186,7 +187,8 @@ impl LineDecoder for BinlogLines {
         }
         for (at, row) in rows.iter().enumerate() {
             if let Some(old) = old.get(at) {
-                self.read_old_row(row, old)?;
+                self.compose_old_row(row, old)?;
+                self.reader.encoded_record(&self.old_row)?;
                 weights.push(-1);
             }
             self.reader.encoded_record(row)?;
@@ -197,6 +199,22 @@ impl LineDecoder for BinlogLines {
 
     fn fields(&mut self) -> &mut FieldSet {
         self.reader.fields()
+    }
+
+    fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
+        let [kind, data, old] = members(text, ["type", "data", "old"], &mut self.scratch)?;
+        let kind = unquoted(kind.unwrap_or_default());
+        let overwrites = matches!(&*kind, "INIT" | "bootstrap-insert");
+        let old_rows = self.rows(old.filter(|_| kind.eq_ignore_ascii_case("update")))?;
+
+        for (at, row) in self.rows(data)?.iter().enumerate() {
+            if let Some(old) = old_rows.get(at) {
+                self.compose_old_row(row, old)?;
+                images.push(image_of(&self.old_row, &mut self.scratch)?);
+            }
+            images.push(RowImage { overwrites, ..image_of(row, &mut self.scratch)? });
+        }
+        Ok(())
     }
 }
 
@@ -210,6 +228,17 @@ impl Enveloped for BinlogLines {
         let unit_ms = if self.format.producer == Producer::Canal { 1 } else { 1000 };
         Some(Envelope { schema: None, source, time_ms: time.and_then(|time| time.parse::<i64>().ok()?.checked_mul(unit_ms)) })
     }
+}
+
+/// An old row has its members in another order than it had as a new row, and Maxwell may omit NULLs.
+fn image_of(row: &str, scratch: &mut String) -> Decode<RowImage> {
+    let mut hash = 0_u32;
+    each_member(row, scratch, |_, member| {
+        if !member.ends_with("null") {
+            hash = hash.wrapping_add(RowImage::of(member.as_bytes()).hash);
+        }
+    })?;
+    Ok(RowImage { hash, overwrites: false })
 }
 
 fn unlisted_deletes<T>() -> Decode<T> {

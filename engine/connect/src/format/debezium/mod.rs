@@ -17,6 +17,7 @@ mod schema;
 use std::borrow::Cow;
 
 use arrow::datatypes::SchemaRef;
+use tiderace_base::record_stamp::RowImage;
 
 use super::changelog::members;
 use super::columns::{Decode, FieldSet, flaw};
@@ -383,6 +384,19 @@ impl LineDecoder for DebeziumLines {
 
     fn take_unchanged(&mut self) -> Option<Vec<usize>> {
         self.unchanged.take()
+    }
+
+    fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
+        let envelope = self.envelope(text)?;
+        let old_row = envelope.before.filter(|_| matches!(envelope.op, Some("\"u\"" | "\"d\"")));
+        if let Some(old_row) = old_row {
+            images.push(RowImage::of(self.row(old_row).as_bytes()));
+        }
+        if let Some(op @ ("\"c\"" | "\"r\"" | "\"u\"")) = envelope.op {
+            let overwrites = op != "\"c\"" && old_row.is_none();
+            images.push(RowImage { overwrites, ..RowImage::of(self.after(&envelope, op)?.as_bytes()) });
+        }
+        Ok(())
     }
 
     fn kept<'a>(&self, record: &'a [u8]) -> &'a [u8] {

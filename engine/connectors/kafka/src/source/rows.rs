@@ -5,14 +5,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, AsArray, BinaryViewArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array,
+    ArrayRef, AsArray, BinaryViewArray, BinaryViewBuilder, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array,
+    new_null_array,
 };
 use arrow::compute::{nullif, take};
 use arrow::datatypes::{FieldRef, SchemaRef};
 use arrow::error::ArrowError;
 use tiderace_base::batch::Weights;
 use tiderace_base::ids::SplitId;
-use tiderace_base::record_stamp::{RECORD_STAMP, RecordStamp};
+use tiderace_base::record_stamp::{RECORD_STAMP, RecordStamp, RowImage};
 use twox_hash::XxHash3_64;
 
 use super::fetched::{Fetched, Record, Wanted};
@@ -308,9 +309,9 @@ impl RowMaker {
         let mut parts = [self.keys.as_mut().zip(record.key), Some(&mut self.values).zip(record.value)];
         if self.reads_schema_headers {
             for (part, wanted) in parts.iter_mut().zip(frame::SCHEMA_HEADERS) {
-                let Some((decoder, _)) = part else { continue };
-                let header = frame::headers(record.headers).filter(|(name, _)| name == wanted).last();
-                decoder.set_schema_header(header.and_then(|(_, value)| value));
+                if let Some((decoder, _)) = part {
+                    set_schema_header(decoder.as_mut(), record, wanted);
+                }
             }
         }
         for (decoder, bytes) in parts.iter_mut().flatten() {
@@ -358,7 +359,7 @@ impl RowMaker {
                     lacking().map(|lacking| lacking.map(|lacking| self.plan.bitmap(lacking))).collect();
                 Ok(Arc::new(bitmaps) as ArrayRef)
             }
-            Column::Stamp => Ok(stamps(self.stamp, all.lines.iter().map(|record| records.get(*record as usize)))),
+            Column::Stamp => Ok(stamps(self.stamp, self.values.as_mut(), records, &all.lines)),
             Column::Value(at) => Ok(of_value[*at].clone()),
             Column::OfFormat(at) => Ok(of_value[self.plan.value_columns + at].clone()),
             Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records.get(*record as usize))),
@@ -372,15 +373,47 @@ impl RowMaker {
     }
 }
 
-fn stamps<'a>(mut stamp: RecordStamp, rows: impl Iterator<Item = (&'a PartitionOffset, Record<'a>)>) -> ArrayRef {
+fn set_schema_header(decoder: &mut dyn RecordDecoder, record: &Record<'_>, header: &str) {
+    let found = frame::headers(record.headers).filter(|(name, _)| name == header).last();
+    decoder.set_schema_header(found.and_then(|(_, value)| value));
+}
+
+/// The stamp of each row, followed by its image if it has one. `ordinals` has the record of each row.
+fn stamps(mut stamp: RecordStamp, values: &mut dyn RecordDecoder, records: &Consumed<'_>, ordinals: &[i64]) -> ArrayRef {
+    let [_, value_header] = frame::SCHEMA_HEADERS;
+    let mut column = BinaryViewBuilder::with_capacity(ordinals.len());
     let mut previous = None;
-    Arc::new(BinaryViewArray::from_iter_values(rows.map(|(position, record)| {
+    let mut images = Vec::new();
+    let mut bytes = [0; RecordStamp::BYTES + RowImage::BYTES];
+
+    for rows in ordinals.chunk_by(|a, b| a == b) {
+        let (position, record) = records.get(rows[0] as usize);
         if previous.replace(position).is_none_or(|previous| !std::ptr::eq(previous, position)) {
             stamp.partition = position.number();
         }
-        (stamp.time_ms, stamp.value_hash) = (record.head.time_ms, record.value.map_or(0, XxHash3_64::oneshot) as u32);
-        stamp.encode()
-    })))
+        stamp.time_ms = record.head.time_ms;
+        stamp.value_hash = record.value.map_or(0, XxHash3_64::oneshot) as u32;
+        bytes[..RecordStamp::BYTES].copy_from_slice(&stamp.encode());
+
+        images.clear();
+        if let Some(value) = record.value {
+            if values.reads_schema_header() {
+                set_schema_header(values, &record, value_header);
+            }
+            values.row_images(value, &mut images);
+        }
+        if images.len() == rows.len() {
+            for image in &images {
+                bytes[RecordStamp::BYTES..].copy_from_slice(&image.encode());
+                column.append_value(bytes);
+            }
+        } else {
+            for _ in rows {
+                column.append_value(&bytes[..RecordStamp::BYTES]);
+            }
+        }
+    }
+    Arc::new(column.finish())
 }
 
 /// Whether a record of `changelog-json` has the old row of an update.

@@ -3,6 +3,7 @@
 
 mod broker;
 mod changes;
+mod displaced_rows;
 mod exactly_once;
 mod fencing;
 #[path = "../../../../tests/it/worker_connectors/group.rs"]

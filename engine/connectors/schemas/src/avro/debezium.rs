@@ -10,6 +10,7 @@ use memchr::memmem::Finder;
 use smallvec::SmallVec;
 use tiderace_base::error::record::value;
 use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::record_stamp::RowImage;
 use tiderace_connect::connect::{RowKind, UPSERT_KEY};
 use tiderace_connect::format::Placeholder;
 use tiderace_connect::format::columns::{Decode, FieldSet, flaw};
@@ -273,6 +274,25 @@ impl RowReader for ChangeReader {
 
     fn read_upsert(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<Option<Vec<usize>>> {
         self.change(record, fields, weights, true)
+    }
+
+    fn row_images(&self, record: &[u8], images: &mut Vec<RowImage>) -> Decode<()> {
+        let types = &self.types;
+        let parts = split_fields(types, self.envelope, record)?;
+        let Some(Datum::Text(op)) = named(&parts, "op").and_then(|op| datum(types, op)) else { return Ok(()) };
+        let row = |name: &str| named(&parts, name).filter(|row| datum(types, *row).is_none());
+        // `before` and `after` may be different branches of their unions.
+        let image = |field: &Member, bytes: &[u8]| unwrapped(types, field.kind, bytes).map(|(_, row)| RowImage::of(row.rest));
+
+        let old_row = row("before").filter(|_| matches!(op, "u" | "d"));
+        if let Some((field, bytes)) = old_row {
+            images.push(image(field, bytes)?);
+        }
+        if let Some(new_row) = row("after").filter(|_| op != "d") {
+            let (bytes, _) = self.completed(old_row, new_row)?;
+            images.push(RowImage { overwrites: op != "c" && old_row.is_none(), ..image(new_row.0, &bytes)? });
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,155 @@
+//! What [`UpsertOrder`](super::UpsertOrder) stores about a key.
+//!
+//! ```text
+//! stamp (28 bytes) [hash of the row (4) [mark of a displaced row (4)]…] flags (1)
+//! ```
+
+use tiderace_base::record_stamp::{RecordStamp, RowImage};
+
+/// How many displaced rows a key remembers. A deferred constraint gives a key two rows, and a repeat of its changes a few more.
+const DISPLACED_MAX: usize = 4;
+
+const DELETED: u8 = 1;
+const INHERITS_VALUES: u8 = 2;
+const IS_TRACED: u8 = 4;
+const DISPLACED_UNKNOWN: u8 = 8;
+
+/// One row of a record.
+#[derive(Clone, Copy)]
+pub(super) struct Upsert {
+    pub stamp: RecordStamp,
+    pub image: Option<RowImage>,
+    pub is_delete: bool,
+    /// It is an update that leaves out unchanged values.
+    pub omits_values: bool,
+}
+
+impl Upsert {
+    /// Whether it is a new row that doesn't stand for the delete of the key's previous one.
+    pub(super) fn adds_row(&self) -> bool {
+        !self.is_delete && self.image.is_some_and(|image| !image.overwrites)
+    }
+
+    pub(super) fn hash(&self) -> Option<u32> {
+        self.image.map(|image| image.hash)
+    }
+}
+
+/// The newest record of a key that has passed.
+#[derive(Clone, Copy)]
+pub(super) struct NewestRecord {
+    pub stamp: RecordStamp,
+    pub is_deleted: bool,
+    /// The key's row has values that its partition's records left out as unchanged.
+    pub inherits_values: bool,
+    /// Each of the key's deletes had the whole row of an insert, and no row was overwritten.
+    pub is_traced: bool,
+    /// Of the row's image.
+    pub hash: Option<u32>,
+    /// The rows that another one has replaced before their delete, the latest first. 0 stands for none.
+    displaced: [u32; DISPLACED_MAX],
+    /// One of them has no hash, as an earlier release has read it.
+    displaced_unknown: bool,
+}
+
+/// A row's delete comes from the partition of its insert. A delete with only its key may look like a row of another one.
+fn mark(hash: u32, stamp: &RecordStamp) -> u32 {
+    (hash ^ stamp.partition as u32).max(1)
+}
+
+impl NewestRecord {
+    /// The state after `new` has passed.
+    pub(super) fn after(last: Option<&Self>, new: &Upsert) -> Self {
+        let inherits_values = last.is_none_or(|last| last.inherits_values || last.stamp.partition != new.stamp.partition);
+        let mut next = Self {
+            stamp: new.stamp,
+            is_deleted: new.is_delete,
+            inherits_values: !new.is_delete && new.omits_values && inherits_values,
+            is_traced: last.is_none() && !new.is_delete && new.image.is_some(),
+            hash: new.hash(),
+            displaced: [0; DISPLACED_MAX],
+            displaced_unknown: false,
+        };
+        let Some(last) = last.filter(|last| new.adds_row() || last.is_deleted_by(new)) else { return next };
+
+        next.is_traced = last.is_traced;
+        next.displaced = last.displaced;
+        if new.adds_row() && !last.is_deleted {
+            next.displaced_unknown = last.displaced_unknown || last.hash.is_none();
+            if let Some(hash) = last.hash.filter(|hash| Some(*hash) != next.hash) {
+                next.displace(mark(hash, &last.stamp));
+            }
+        }
+        if let Some(hash) = next.hash {
+            next.forget(mark(hash, &new.stamp));
+        }
+        next
+    }
+
+    /// Whether `new` is the delete of the key's current row, with all its values.
+    pub(super) fn is_deleted_by(&self, new: &Upsert) -> bool {
+        new.is_delete && !self.is_deleted && self.hash.is_some() && self.hash == new.hash()
+    }
+
+    /// Whether `new` is the delete of a displaced row, which must leave the current one. That row stays known, as its delete may
+    /// be repeated.
+    pub(super) fn absorbs(&mut self, new: &Upsert) -> bool {
+        let Some(hash) = new.hash().filter(|_| new.is_delete && !self.is_deleted_by(new)) else { return false };
+        let mark = mark(hash, &new.stamp);
+        if !self.displaced.contains(&mark) && std::mem::take(&mut self.displaced_unknown) {
+            self.displace(mark);
+        }
+        self.displaced.contains(&mark)
+    }
+
+    /// Notes that `new` is outdated, so that its delete will be too.
+    pub(super) fn skip(&mut self, new: &Upsert) {
+        if let Some(hash) = new.hash().filter(|_| new.adds_row() && self.hash.is_some()) {
+            self.displace(mark(hash, &new.stamp));
+        }
+    }
+
+    fn displace(&mut self, mark: u32) {
+        self.forget(mark);
+        self.displaced.rotate_right(1);
+        self.displaced[0] = mark;
+    }
+
+    fn forget(&mut self, mark: u32) {
+        if let Some(at) = self.displaced.iter().position(|known| *known == mark) {
+            self.displaced[at] = 0;
+            self.displaced[at..].rotate_left(1);
+        }
+    }
+
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        bytes.clear();
+        bytes.extend(self.stamp.encode());
+        if let Some(hash) = self.hash {
+            bytes.extend(hash.to_le_bytes());
+            bytes.extend(self.displaced.iter().filter(|mark| **mark != 0).flat_map(|mark| mark.to_le_bytes()));
+        }
+        let flags = [
+            (self.is_deleted, DELETED),
+            (self.inherits_values, INHERITS_VALUES),
+            (self.is_traced, IS_TRACED),
+            (self.displaced_unknown, DISPLACED_UNKNOWN),
+        ];
+        bytes.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (flags, rest) = bytes.split_last()?;
+        let (hashes, _) = rest.get(RecordStamp::BYTES..)?.as_chunks();
+        let mut hashes = hashes.iter().copied().map(u32::from_le_bytes);
+        Some(Self {
+            stamp: RecordStamp::decode(rest)?,
+            is_deleted: flags & DELETED != 0,
+            inherits_values: flags & INHERITS_VALUES != 0,
+            is_traced: flags & IS_TRACED != 0,
+            hash: hashes.next(),
+            displaced: std::array::from_fn(|_| hashes.next().unwrap_or(0)),
+            displaced_unknown: flags & DISPLACED_UNKNOWN != 0,
+        })
+    }
+}
