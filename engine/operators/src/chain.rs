@@ -363,9 +363,14 @@ fn filter(
     Ok((assemble(schema, columns, count)?, weights))
 }
 
+/// The value of `now()` in an epoch that began at `time_us`. Its type has milliseconds.
+pub(crate) fn present_us(time_us: i64) -> i64 {
+    time_us.saturating_sub(time_us.rem_euclid(1000))
+}
+
 fn append_time(batch: DeltaBatch, cx: &ChainCx<'_>) -> Result<DeltaBatch> {
     let n = batch.num_rows();
-    let time: ArrayRef = Arc::new(TimestampMicrosecondArray::from_value(cx.time_us, n).with_timezone("UTC"));
+    let time: ArrayRef = Arc::new(TimestampMicrosecondArray::from_value(present_us(cx.time_us), n).with_timezone("UTC"));
     let watermark: ArrayRef = if cx.watermark == Watermark::MIN {
         Arc::new(TimestampMicrosecondArray::new_null(n).with_timezone("UTC"))
     } else {

@@ -14,6 +14,7 @@ use super::chain::time_fields;
 use super::rank::{batch_of, take_delta, take_i64};
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::batch::{DeltaBatch, Weights};
+use crate::chain::present_us;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
@@ -77,7 +78,7 @@ impl TemporalFilter {
     fn advance_to(&mut self, time_us: i64, node: &str) -> Result<i64> {
         let fields = time_fields();
         let kind = fields[0].data_type();
-        let now: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![time_us]).with_data_type(kind.clone()));
+        let now: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![present_us(time_us)]).with_data_type(kind.clone()));
         let row = batch_of(&Arc::new(Schema::new(fields.to_vec())), vec![now, new_null_array(kind, 1)], 1)?;
         let value = self.plan.present.evaluate(&row).and_then(|value| value.into_array(1));
         let value = value.ok().filter(|value| value.is_valid(0)).ok_or_else(|| {

@@ -8,6 +8,7 @@ use tiderace_storage::{OrderedTable, Shard, TableId};
 
 use super::split_number;
 use crate::batch::{DeltaBatch, Weights};
+use crate::chain::present_us;
 use crate::error::Result;
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
@@ -92,10 +93,11 @@ impl RowTimes {
         if weight == 0 {
             return;
         }
-        emit(cx.time_us, weight);
+        let now_us = present_us(cx.time_us);
+        emit(now_us, weight);
         let added = self.pending_retractions.change(row, 0, weight);
         if added > 0 {
-            self.name.extend_from_slice(&time_bytes(cx.time_us));
+            self.name.extend_from_slice(&time_bytes(now_us));
             add_count(table, &self.name, added);
         }
     }

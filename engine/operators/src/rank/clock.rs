@@ -7,6 +7,7 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 
 use super::{batch_of, take_delta};
 use crate::batch::DeltaBatch;
+use crate::chain::present_us;
 use crate::error::Result;
 use crate::state::ColumnMap;
 use crate::window::{refuse_null_time, timestamps};
@@ -29,7 +30,7 @@ impl Clock {
     fn complete(&self, watermark: Watermark, time_us: i64) -> i64 {
         match watermark {
             Watermark::MAX => i64::MAX,
-            _ if self.is_processing => time_us.saturating_sub(self.delay_us),
+            _ if self.is_processing => present_us(time_us).saturating_sub(self.delay_us),
             _ => watermark.0.saturating_sub(self.delay_us),
         }
     }
