@@ -19,6 +19,9 @@ const PAIRS_MAX: usize = 100_000_000;
 /// The most steps that a search may need in the worst case: the bytes of its text times the size of its pattern.
 const SEARCH_STEPS_MAX: usize = 500_000_000;
 
+/// `strpos` compares its part at each place of a text, but many bytes at once.
+const BYTES_COMPARED_PER_STEP: usize = 64;
+
 thread_local! {
     static IS_CANCELED: RefCell<Option<Arc<AtomicBool>>> = const { RefCell::new(None) };
 }
@@ -76,13 +79,17 @@ impl PatternSyntax {
         if IS_CANCELED.with_borrow(Option::is_none) {
             return Ok(());
         }
+        check_steps(self.steps(texts, patterns)?)
+    }
+
+    fn steps(self, texts: &ColumnarValue, patterns: &ColumnarValue) -> Result<usize> {
         let values = |value: &ColumnarValue| match value {
             ColumnarValue::Array(array) => Ok(array.clone()),
             ColumnarValue::Scalar(constant) => constant.to_array(),
         };
         let (texts, patterns) = (values(texts)?, arrow::compute::cast(&values(patterns)?, &DataType::Utf8View)?);
         let size = patterns.as_string_view().iter().flatten().map(|pattern| self.size(pattern)).max().unwrap_or(0);
-        check_steps(values_bytes(&texts, 0, texts.len()).saturating_mul(size))
+        Ok(values_bytes(&texts, 0, texts.len()).saturating_mul(size))
     }
 }
 
@@ -99,12 +106,20 @@ fn expanded_size(hir: &Hir) -> usize {
 
 /// Within [`interruptible`], refuses a call of DataFusion's that may take too long.
 pub(crate) fn check_call(function: &str, args: &[ColumnarValue]) -> Result<()> {
-    if let ("regexp_like" | "regexp_match", [texts, patterns, ..]) = (function, args) {
-        return PatternSyntax::Regex.check_search(texts, patterns);
-    }
-    if !matches!(function, "array_has_all" | "array_has_any") || IS_CANCELED.with_borrow(Option::is_none) {
+    if IS_CANCELED.with_borrow(Option::is_none) {
         return Ok(());
     }
+    match (function, args) {
+        ("regexp_like" | "regexp_match", [texts, patterns, ..]) => PatternSyntax::Regex.check_search(texts, patterns),
+        // Each character of a text is searched among those of the set.
+        ("btrim" | "ltrim" | "rtrim", [texts, sets]) => PatternSyntax::Like.check_search(texts, sets),
+        ("strpos", [texts, parts]) => check_steps(PatternSyntax::Like.steps(texts, parts)? / BYTES_COMPARED_PER_STEP),
+        ("array_has_all" | "array_has_any", _) => check_pairs(function, args),
+        _ => Ok(()),
+    }
+}
+
+fn check_pairs(function: &str, args: &[ColumnarValue]) -> Result<()> {
     let longest = |arg: &ColumnarValue| {
         let lists = if let ColumnarValue::Array(lists) = arg { lists.clone() } else { arg.to_array(1).ok()? };
         lists.as_list_opt::<i32>()?.offsets().lengths().max()

@@ -12,7 +12,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, DataFusionError, ExprSchema, Result};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Volatility};
+use datafusion::logical_expr::{BinaryExpr, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, Volatility};
 use sqlparser::ast::{self, Spanned, Visit};
 
 use crate::compile::physical;
@@ -64,6 +64,13 @@ pub(crate) fn check_expr(expr: &Expr, schema: &DFSchema, ast: &impl Visit) -> Re
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(())
+}
+
+/// Computes an expression that reads no column.
+pub(crate) fn value_of(expr: &Expr) -> Result<ColumnarValue, DataFusionError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(1));
+    let one_row = RecordBatch::try_new_with_options(std::sync::Arc::new(Schema::empty()), Vec::new(), &options)?;
+    physical(expr, &DFSchema::empty())?.evaluate(&one_row)
 }
 
 /// Whether a value is the same for all rows and at all times.
@@ -138,13 +145,7 @@ fn is_argument(sample: &Expr, fault: &Fault) -> bool {
 
 /// Computes `expr`, which has no columns; a fault is attributed to `told`.
 fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
-    let one_row = RecordBatch::try_new_with_options(
-        std::sync::Arc::new(Schema::empty()),
-        Vec::new(),
-        &RecordBatchOptions::new().with_row_count(Some(1)),
-    );
-    let computed = one_row.map_err(DataFusionError::from).and_then(|row| physical(expr, &DFSchema::empty())?.evaluate(&row));
-    let Err(error) = computed else { return Ok(()) };
+    let Err(error) = value_of(expr) else { return Ok(()) };
     let (code, message) = classify(&error);
     // Keep the hint from the function's own diagnostic.
     let hint = match error.find_root() {

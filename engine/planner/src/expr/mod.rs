@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod fallible;
 pub(crate) mod identity;
 pub(crate) mod kept_names;
+pub(crate) mod lineage;
 pub(crate) mod marks;
 pub(crate) mod number_types;
 pub(crate) mod operands;

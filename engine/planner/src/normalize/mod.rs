@@ -21,6 +21,7 @@ pub(crate) mod state_ttl;
 mod tests;
 pub(crate) mod unique_names;
 pub(crate) mod unsupported;
+mod whole_rows;
 
 use std::collections::BTreeMap;
 

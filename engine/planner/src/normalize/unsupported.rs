@@ -36,7 +36,10 @@ pub(crate) fn check(query: &Query, is_batch: bool, errors: &mut Vec<Diagnostic>)
 
 fn body(set: &SetExpr, place: Option<Span>, errors: &mut Vec<Diagnostic>) {
     match set {
-        SetExpr::Select(one) => select(one, errors),
+        SetExpr::Select(one) => {
+            select(one, errors);
+            super::whole_rows::check(one, errors);
+        }
         SetExpr::SetOperation { left, right, .. } => {
             body(left, place, errors);
             body(right, place, errors);

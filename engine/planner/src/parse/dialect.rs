@@ -75,6 +75,9 @@ impl Dialect for TideraceDialect {
     }
 
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        if is_word(&parser.peek_token_ref().token, "ISNULL") {
+            return Some(Ok(self.prec_value(Precedence::Is)));
+        }
         // PostgreSQL's precedence: `x NOTNULL` is an operator, and `k EMIT …` never is.
         PostgreSqlDialect {}.get_next_precedence(parser)
     }

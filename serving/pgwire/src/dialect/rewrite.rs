@@ -37,6 +37,7 @@ pub(crate) fn rewrite(query: &mut Query, views: FindView<'_>, parameters: &[Opti
         scopes: Vec::new(),
         calls: BTreeSet::new(),
         columns: 0,
+        markers: 0,
     };
     query.visit(&mut rewriter).break_value().map_or(Ok(rewriter.calls), Err)
 }
@@ -58,6 +59,8 @@ struct Rewriter<'a> {
     calls: BTreeSet<String>,
     /// How many were written out for whole rows.
     columns: usize,
+    /// Numbers the markers of tables.
+    markers: usize,
 }
 
 /// The FROM clause of a SELECT.
@@ -258,7 +261,11 @@ impl Rewriter<'_> {
             return Ok(Some(self.call("unnest", vec![list])));
         }
         let is_builder = JSON_BUILDERS.contains(&&*name);
-        if is_builder {
+        if let ("count", [argument], None) = (&*name, &mut args[..], &duplicate_treatment) {
+            if let Some(exists) = self.table_of(argument).and_then(|table| self.presence_of(&table)) {
+                *argument = FunctionArg::Unnamed(FunctionArgExpr::Expr(exists));
+            }
+        } else if is_builder || name == "count" {
             args.iter_mut().try_for_each(|argument| self.write_out_row(argument))?;
         }
         let mut arguments = expressions(args);
@@ -326,6 +333,36 @@ impl Rewriter<'_> {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(self.call("json_build_row", arguments)))
     }
 
+    /// The name in `t.*`, or in `t` if that is no column.
+    fn table_of(&self, argument: &FunctionArg) -> Option<Ident> {
+        let is_column = |name: &Ident| {
+            let tables = self.scopes.iter().flat_map(|scope| &scope.tables);
+            tables.flat_map(|table| &table.columns).flatten().any(|column| column.value.eq_ignore_ascii_case(&name.value))
+        };
+        match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(name))) if !is_column(name) => Some(name.clone()),
+            FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => name.0.last()?.as_ident().cloned(),
+            _ => None,
+        }
+    }
+
+    fn find(&mut self, table: &Ident) -> Option<&mut Table> {
+        let mut tables = self.scopes.iter_mut().rev().flat_map(|scope| &mut scope.tables);
+        tables.find(|known| known.name == table.value.to_lowercase())
+    }
+
+    /// A value that is true where `table` has a row, and NULL where an outer join has found none.
+    fn presence_of(&mut self, table: &Ident) -> Option<Expr> {
+        self.markers += 1;
+        let name = format!("__exists{}", self.markers);
+        let found = self.find(table)?;
+        if !found.is_optional {
+            return Some(Expr::value(Value::Boolean(true)));
+        }
+        let marker = found.marker.get_or_insert_with(|| Ident::new(name));
+        Some(Expr::CompoundIdentifier(vec![table.clone(), marker.clone()]))
+    }
+
     /// Replaces `ROW(…)`, or the name of a table, by an object of its columns.
     fn write_out_row(&mut self, argument: &mut FunctionArg) -> Result<()> {
         let values = match expressions(std::slice::from_mut(argument)).pop() {
@@ -335,25 +372,13 @@ impl Rewriter<'_> {
             }
             _ => Vec::new(),
         };
-        let always = Expr::value(Value::Boolean(true));
         if !values.is_empty() {
+            let always = Expr::value(Value::Boolean(true));
             *argument = self.row(always, values.into_iter().zip(1..).map(|(value, at)| (format!("f{at}"), take(value))));
             return Ok(());
         }
-        let is_column = |name: &Ident| {
-            let tables = self.scopes.iter().flat_map(|scope| &scope.tables);
-            tables.flat_map(|table| &table.columns).flatten().any(|column| column.value.eq_ignore_ascii_case(&name.value))
-        };
-        let name = match argument {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(name))) if !is_column(name) => Some(name.clone()),
-            FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => {
-                name.0.last().and_then(|part| part.as_ident()).cloned()
-            }
-            _ => None,
-        };
-        let Some(table) = name else { return Ok(()) };
-        let mut tables = self.scopes.iter_mut().rev().flat_map(|scope| &mut scope.tables);
-        let Some(found) = tables.find(|known| known.name == table.value.to_lowercase()) else { return Ok(()) };
+        let Some(table) = self.table_of(argument) else { return Ok(()) };
+        let Some(found) = self.find(&table) else { return Ok(()) };
         let key = |column: &Ident| if column.quote_style.is_some() { column.value.clone() } else { column.value.to_lowercase() };
         let unknown = || {
             Error::new(Code::Unsupported, format!("the columns of `{table}` have no known, distinct names"))
@@ -369,10 +394,7 @@ impl Rewriter<'_> {
             return Err(Error::limit(format!("the query turns more than {COLUMNS_MAX} columns into JSON"), "select fewer"));
         }
         let qualified = |column| Expr::CompoundIdentifier(vec![table.clone(), column]);
-        if found.is_optional {
-            found.marker.get_or_insert_with(|| Ident::new(format!("__exists{}", self.columns)));
-        }
-        let exists = found.marker.clone().map_or(always, qualified);
+        let Some(exists) = self.presence_of(&table) else { return Ok(()) };
         *argument = self.row(exists, columns.into_iter().map(|column| (key(&column), qualified(column))));
         Ok(())
     }

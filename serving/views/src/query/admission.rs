@@ -74,13 +74,14 @@ impl ExecutionPlan for Admission {
         let Self { input, mut demand, budget } = self.clone();
         let batches = input.execute(partition, context)?.map(move |batch| {
             let batch = budget.check().and(batch)?;
+            reservation.try_grow(demand.kept_bytes(&batch))?;
             let bytes = demand.bytes(&batch)?;
             if demand.accumulates() {
                 reservation.try_grow(bytes)?;
             } else if bytes > SMALL_BYTES {
                 // The operator itself reserves what it keeps.
                 reservation.try_grow(bytes)?;
-                reservation.free();
+                reservation.shrink(bytes);
             }
             Ok(batch)
         });

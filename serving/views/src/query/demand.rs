@@ -20,13 +20,16 @@ use crate::store::scan::BATCH_ROWS;
 /// Charged for each result of a window function, which DataFusion first builds as a scalar.
 const SCALAR_BYTES: usize = 64;
 
+/// What a batch, and each of its columns, takes beside its values. DataFusion keeps a join's batches without charging for that.
+const BATCH_BYTES: usize = 256;
+
 /// How an operator uses one of its inputs.
 #[derive(Clone, Debug)]
 pub(super) enum Demand {
     /// Its expressions may copy these columns, and repeat constants for each row.
     Copies { columns: Vec<usize>, constant_bytes: usize },
-    /// One row may fill a whole batch.
-    Repeats,
+    /// One row may fill a whole batch. A join keeps the batches of its first input.
+    Repeats { keeps_batches: bool },
     /// The other columns are repeated for each element of these.
     Unnests(Vec<usize>),
     /// It keeps all rows and their results.
@@ -43,7 +46,7 @@ impl Demand {
             return Ok(Self::Unnests(unnest.list_column_indices().iter().map(|list| list.index_in_input_schema).collect()));
         }
         if operator.name().contains("Join") || operator.is::<ScalarSubqueryExec>() && input > 0 {
-            return Ok(Self::Repeats);
+            return Ok(Self::Repeats { keeps_batches: input == 0 });
         }
         let (mut columns, mut constant_bytes) = (Vec::new(), 0);
         let mut visit = |part: &Arc<dyn PhysicalExpr>| {
@@ -63,13 +66,18 @@ impl Demand {
         matches!(self, Self::Windows(_))
     }
 
+    /// What stays in use for `batch` itself.
+    pub fn kept_bytes(&self, batch: &RecordBatch) -> usize {
+        if matches!(self, Self::Repeats { keeps_batches: true }) { BATCH_BYTES * (1 + batch.num_columns()) } else { 0 }
+    }
+
     pub fn bytes(&mut self, batch: &RecordBatch) -> Result<usize> {
         let sizes: Vec<usize> = batch.columns().iter().map(column_bytes).collect();
         let added = match self {
             Self::Copies { columns, constant_bytes } => {
                 columns.iter().filter_map(|column| sizes.get(*column)).sum::<usize>() + *constant_bytes * batch.num_rows()
             }
-            Self::Repeats => batch.columns().iter().map(repeated_bytes).sum::<usize>() * BATCH_ROWS,
+            Self::Repeats { .. } => batch.columns().iter().map(repeated_bytes).sum::<usize>() * BATCH_ROWS,
             Self::Unnests(lists) => {
                 let others = batch.columns().iter().enumerate().filter(|(at, _)| !lists.contains(at));
                 let longest = lists.iter().map(|list| most_elements(batch.column(*list))).max().unwrap_or(0);

@@ -78,6 +78,11 @@ fn values_and_names_are_those_of_postgresql() {
     assert_eq!(first_column(&job, "SELECT doc::text FROM accounts").1, 25);
     assert_eq!(first_column(&job, "SELECT * FROM (SELECT count(*) FROM accounts) c").0, "count");
     assert!(job.query("SELECT 'a' || chr(0)").is_err());
+
+    let mut client = job.connect().unwrap();
+    client.send(|out| frontend::query("SELECT *, 1 AS seen_1 FROM rounded a, accounts b", out)).unwrap();
+    let names = String::from_utf8_lossy(&client.receive().unwrap().1).into_owned();
+    assert_eq!([names.matches("balance\0").count(), names.matches("seen_1\0").count()], [2, 1], "{names:?}");
 }
 
 #[test]
@@ -100,6 +105,9 @@ fn heavy_queries_end_and_leave_the_job_to_others() {
         "SELECT arrow_cast(NULL, 'FixedSizeList(2000000000, FixedSizeBinary(1000000))')",
         "SELECT arrow_try_cast(NULL, 'List(FixedSizeBinary(2000000000))')",
         "SELECT array_has_all(range(20000), range(20000))",
+        "SELECT strpos(repeat('a', 900000), repeat('a', 400000) || 'b')",
+        "SELECT btrim(repeat('é', 200000), repeat('x', 200000) || 'é')",
+        "SELECT trim(LEADING repeat('x', 200000) || 'é' FROM repeat('é', 200000))",
         "SELECT repeat('ab', 500000) ~ '(a|b)*a(a|b){2000}c'",
         "SELECT regexp_like(repeat('ab', 500000), '(a|b)*a(a|b){2000}c')",
         "SELECT regexp_replace(repeat('ab', 500000), '(a|b)*a(a|b){2000}c', '')",

@@ -5,10 +5,11 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
+use crate::bind::constants;
 use crate::tree::{PlanWalk, Walk};
 
-/// In all lists of a query, as each counts towards the size of its plan.
-const ELEMENTS_MAX: usize = 10_000;
+/// In all lists of a query. Each counts twice towards the size of its plan, in its filter and in the scan below.
+const ELEMENTS_MAX: usize = 45_000;
 
 pub(super) fn as_lists(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut room = ELEMENTS_MAX;
@@ -52,10 +53,25 @@ fn as_list(search: &Expr, schema: &DFSchema, room: &mut usize) -> Option<Expr> {
 /// A literal array, also below casts that keep its elements as they are.
 fn constant(array: &Expr) -> Option<ScalarValue> {
     use arrow::datatypes::DataType::List;
+    if let Expr::ScalarFunction(call) = array
+        && call.name() == "make_array"
+        && call.args.iter().all(is_literal)
+    {
+        return ScalarValue::try_from_array(&constants::value_of(array).ok()?.into_array(1).ok()?, 0).ok();
+    }
     let Expr::Cast(cast) = array else { return array.as_literal().cloned() };
     let value = constant(&cast.expr)?;
     let (List(from), List(to)) = (value.data_type(), cast.field.data_type()) else { return None };
     let (from, to) = (from.data_type(), to.data_type());
     let keeps = from == to || from.is_integer() && to.is_integer() || from.is_string() && to.is_string();
     keeps.then(|| value.cast_to(cast.field.data_type()).ok())?
+}
+
+/// Also if it is converted to another type, which takes no time.
+fn is_literal(element: &Expr) -> bool {
+    match element {
+        Expr::Cast(cast) => is_literal(&cast.expr),
+        Expr::ScalarFunction(call) => call.name() == "number_cast" && call.args.iter().all(is_literal),
+        _ => element.as_literal().is_some(),
+    }
 }

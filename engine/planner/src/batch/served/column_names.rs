@@ -1,8 +1,13 @@
 //! The names that PostgreSQL gives the columns of a result. Drivers read rows by them.
 
+use std::collections::HashSet;
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::{AccessExpr, DataType, Expr, Query, SelectItem, SetExpr, TableFactor, TableWithJoins};
 
 use crate::parse::names;
+use crate::tree::PlanWalk;
 
 /// For each of the `width` columns of `query`, as it was written: its name, unless the planner's is right.
 pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
@@ -33,11 +38,32 @@ pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
         SelectItem::UnnamedExpr(expr @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))) => own_name(expr),
         _ => None,
     };
-    let mut seen = std::collections::HashSet::new();
+    let mut seen = HashSet::new();
     for (name, item) in names.iter_mut().zip(items).filter(|_| items.len() == width) {
         *name = column(item).filter(|column| !seen.insert(column.clone())).or(name.take());
     }
     names
+}
+
+/// The planner numbers a name that `*` repeats, as in `id_1`. It has made those names that neither `sql` nor a table has.
+pub(super) fn restore_repeated(names: &mut [Option<String>], plan: &LogicalPlan, sql: &str) {
+    let mut given: HashSet<String> = sql.split(|c: char| !c.is_alphanumeric() && c != '_').map(str::to_lowercase).collect();
+    let _always_walks = plan.apply_nested(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            given.extend(scan.projected_schema.fields().iter().map(|field| field.name().to_lowercase()));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+
+    for (name, field) in names.iter_mut().zip(plan.schema().fields()) {
+        if let Some((repeated, number)) = field.name().rsplit_once('_')
+            && number.parse::<u64>().is_ok()
+            && given.contains(&repeated.to_lowercase())
+            && !given.contains(&field.name().to_lowercase())
+        {
+            name.get_or_insert_with(|| repeated.to_owned());
+        }
+    }
 }
 
 fn of_item(item: &SelectItem) -> Option<String> {

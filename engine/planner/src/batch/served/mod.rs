@@ -7,6 +7,7 @@ mod dialect;
 mod expansion;
 mod rounding;
 mod subquery_order;
+mod types;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,7 +144,8 @@ impl QueryPlanner {
         let plan = self.logical(&context, query, &types, sql)?;
         let plan =
             client_dialect.iter().try_fold(plan, |plan, dialect| dialect.finish(plan)).map_err(|error| query_error(&error))?;
-        let postgres_names = column_names::of(&written, plan.schema().fields().len());
+        let mut postgres_names = column_names::of(&written, plan.schema().fields().len());
+        column_names::restore_repeated(&mut postgres_names, &plan, sql);
         Ok(PlannedQuery { plan, parameters, postgres_names })
     }
 
@@ -200,7 +202,7 @@ impl QueryPlanner {
         let reads_only = datafusion::prelude::SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
         reads_only.with_allow_statements(false).verify_plan(&plan).map_err(|_| not_a_query())?;
         allowed::check(&plan)?;
-        let plan = subquery_order::keep(plan).map_err(failed)?;
+        let plan = subquery_order::keep(plan).and_then(self::types::apply).map_err(failed)?;
         let plan = crate::bind::types::json_columns::in_place_of_unions(plan, || true).map_err(failed)?;
         match context.udf(CLIENT_TEXT) {
             Ok(client_text) => dialect::with_client_text(plan, &client_text).map_err(failed),

@@ -1,4 +1,4 @@
-//! Predicates that sqlparser doesn't know, parsed into calls: `IS JSON` and `BETWEEN SYMMETRIC`.
+//! Predicates that sqlparser doesn't know: `ISNULL`, and as calls `IS JSON` and `BETWEEN SYMMETRIC`.
 
 use sqlparser::ast::{Expr, UnaryOperator};
 use sqlparser::parser::{Parser, ParserError};
@@ -17,6 +17,9 @@ pub(crate) const WHEN_LIST: &str = marker!("WHEN");
 /// Parses such a predicate if one comes after `left`.
 pub(in crate::parse) fn after(parser: &mut Parser<'_>, left: &Expr) -> Option<Result<Expr, ParserError>> {
     let span = parser.peek_token_ref().span;
+    if accept(parser, "ISNULL") {
+        return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
+    }
     if let Some(is_negated) =
         [("IS JSON", false), ("IS NOT JSON", true)].into_iter().find_map(|(words, not)| accept(parser, words).then_some(not))
     {

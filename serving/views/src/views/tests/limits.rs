@@ -43,6 +43,7 @@ async fn large_results_stream_and_large_queries_fail() {
     for sql in [
         "SELECT * FROM v a, v b ORDER BY a.k + b.k",
         "SELECT count(*) OVER () FROM v a, v b",
+        "SELECT count(*) FROM v a, v b, v c, v d",
         "SELECT repeat(name, 1000000) FROM v",
     ] {
         assert_eq!(job.text(sql, &[]).await.unwrap_err().code, Code::ClientLimit, "{sql}");

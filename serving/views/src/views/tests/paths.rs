@@ -98,6 +98,8 @@ async fn an_array_parameter_is_looked_up() {
         ("k = ANY($1)", &some[..], 2, 2),
         ("n = 1 AND k = ANY($1::BIGINT[])", &some, 2, 2),
         ("k = ANY($1)", &[], 0, 0),
+        ("k = ANY(ARRAY[3, 9]) AND cardinality($1) = 0", &[], 2, 2),
+        ("k = ANY('{3,9}'::BIGINT[]) AND cardinality($1) = 0", &[], 2, 2),
         ("NOT k = ANY($1)", &some, 0, 100),
     ] {
         let (sql, before) = (format!("SELECT * FROM v WHERE {filter}"), job.views.status()[1].rows_read);
