@@ -5,6 +5,7 @@
 use super::connectors::{is_among, matches_pattern};
 use crate::connect::OptionType::{self, Bool, Bytes, Choice, Duration, Integer, Text};
 use crate::connect::composite::nested_option;
+use crate::connect::table_options::CHANGELOG_FILTER;
 use crate::connect::{Connectors, PARTIAL_COMMITS};
 use crate::legacy::HASHED_OPTIONS;
 
@@ -18,6 +19,7 @@ const SHARED: &[&str] = &[
     "client.region",
     "source.allow-shorter-files",
     PARTIAL_COMMITS,
+    CHANGELOG_FILTER,
     "*.unavailable-value-placeholder",
 ];
 

@@ -12,6 +12,9 @@ use tiderace_base::closest::closest;
 pub const ON_ERROR: &str = "on_error";
 /// Whether each change of the table comes once, and each delete after its insert.
 pub const CHANGELOG_COMPLETE: &str = "scan.changelog.complete";
+/// Whether the job keeps only those rows of a changelog that pass its filters.
+#[doc(hidden)]
+pub const CHANGELOG_FILTER: &str = "scan.changelog.filter";
 /// How long a silent split holds the watermark back.
 pub const IDLE_TIMEOUT: &str = "scan.watermark.idle-timeout";
 /// The tables that wait for each other.
@@ -26,6 +29,9 @@ pub const TABLE_OPTIONS: &[OptionSpec] = &[
         .doc("How to handle bad rows of this table: `fail`, `skip`, `skip_unreadable` or `dead_letter(table)`. Default: the job's setting."),
     OptionSpec::new(CHANGELOG_COMPLETE, OptionType::Bool).default("false").doc(
         "Whether each change of a changelog comes once, and each delete has the whole row of an earlier insert. The job then keeps no rows to check that.",
+    ),
+    OptionSpec::new(CHANGELOG_FILTER, OptionType::Bool).default("false").doc(
+        "Whether a new job keeps only those rows of a changelog that pass its filters. An edit then cannot change these filters.",
     ),
 ];
 

@@ -25,6 +25,7 @@ use super::user_functions::registry::UserFunctions;
 use super::views::View;
 use super::windows::window_call::WindowTvfPlanner;
 use super::windows::window_functions;
+use crate::bind::types::long_numbers::IsLong;
 use crate::diagnostics::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::with_rounded_json;
@@ -68,6 +69,8 @@ pub(crate) struct Leaf {
     pub schema: SchemaRef,
     /// The column for which a table declares a watermark.
     pub event_time: Option<usize>,
+    /// For a view, [`long_numbers::of_view`](super::types::long_numbers::of_view).
+    pub long_columns: Vec<IsLong>,
 }
 
 impl TableSource for Leaf {

@@ -55,6 +55,8 @@ pub(crate) struct PlannedTable {
     pub changes_repeat: Option<bool>,
     /// `scan.changelog.complete`.
     pub is_complete: bool,
+    /// `scan.changelog.filter`.
+    pub filters_changelog: bool,
 }
 
 /// The `scan.watermark.*` options.
@@ -195,6 +197,7 @@ impl PlannedTable {
         };
         let is_complete = def.options.bool(table_options::CHANGELOG_COMPLETE).map_err(|e| in_table(e, &def.name, span))?;
         let is_complete = is_complete.unwrap_or(false);
+        let filters_changelog = def.options.bool(table_options::CHANGELOG_FILTER).map_err(|e| in_table(e, &def.name, span))?;
         let condition = option_condition::bind(session, &def).map_err(|e| in_table(e, &def.name, span))?;
         Ok(Self {
             def,
@@ -208,6 +211,7 @@ impl PlannedTable {
             alignment,
             changes_repeat: None,
             is_complete,
+            filters_changelog: filters_changelog.unwrap_or(false),
         })
     }
 }

@@ -15,6 +15,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{LogicalPlan, SubqueryAlias, TableSource};
 
 use super::large::stepwise::analyze;
+use super::types::long_numbers::{self, IsLong};
 use crate::diagnostics::external;
 use crate::error::Span;
 use crate::normalize::size::{STEPS_MAX, too_large};
@@ -37,6 +38,7 @@ pub(crate) struct View {
     /// The expanded plan and its step count, cached per zone.
     expanded: Mutex<Vec<(Zone, Arc<LogicalPlan>, usize)>>,
     is_proven: AtomicBool,
+    pub long_columns: Vec<IsLong>,
 }
 
 impl TableSource for View {
@@ -48,7 +50,8 @@ impl TableSource for View {
 impl View {
     /// A view of `plan`, which is `analyzed` for `zone`; `schema` has its columns.
     pub(crate) fn new(plan: LogicalPlan, analyzed: LogicalPlan, zone: Zone, schema: SchemaRef, span: Span) -> Self {
-        Self { plan, analyzed, zone, schema, span, expanded: Mutex::default(), is_proven: AtomicBool::new(false) }
+        let long_columns = long_numbers::of_view(&analyzed);
+        Self { plan, analyzed, zone, schema, span, expanded: Mutex::default(), is_proven: AtomicBool::new(false), long_columns }
     }
 
     /// The plan as written.

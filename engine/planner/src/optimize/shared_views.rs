@@ -60,8 +60,13 @@ impl SharedViews {
         for (number, view) in views.iter().enumerate().rev().filter(|(_, view)| view.zone == zone) {
             let mut times = reads.get(&Arc::as_ptr(view)).copied().unwrap_or(0);
             if times > 1 && stands_alone(view.analyzed()) {
-                let leaf =
-                    Leaf { name: format!("__view{number}"), kind: LeafKind::Shared, schema: view.schema(), event_time: None };
+                let leaf = Leaf {
+                    name: format!("__view{number}"),
+                    kind: LeafKind::Shared,
+                    schema: view.schema(),
+                    long_columns: view.long_columns.clone(),
+                    event_time: None,
+                };
                 leaves.insert(Arc::as_ptr(view), Arc::new(leaf));
                 times = 1;
             }

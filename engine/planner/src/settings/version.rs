@@ -107,6 +107,12 @@ pub enum PlanRule {
     EarlySemiJoins,
     /// Accept a window over a timestamp without a watermark, whose results keep changing.
     UntimedWindows,
+    /// Filter a changelog before its rows are kept only if its table asks for that.
+    WholeChangelogs,
+    /// Choose another join order or a delta join only where keys or sizes limit its cost.
+    ProvenJoins,
+    /// Keep all integer digits that are declared for the argument of an average.
+    LongAverages,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -157,6 +163,9 @@ const RULES: &[(&str, u32, &str)] = &[
     ("delta-joins", 3, "join by lookups in shared indexes where that stores less"),
     ("early-semi-joins", 3, "test a table's key against a subquery before the table's inner joins"),
     ("untimed-windows", 3, "accept a window over a timestamp without a watermark, whose results keep changing"),
+    ("whole-changelogs", 4, "keep all rows of a changelog, unless its table has scan.changelog.filter"),
+    ("proven-joins", 4, "choose another join order or a delta join only where keys or sizes limit its cost"),
+    ("long-averages", 4, "keep all integer digits that are declared for the argument of an average"),
 ];
 
 /// The setting that selects a version.
@@ -228,6 +237,7 @@ impl PlanRule {
             Self::JsonValues => "read and wrote a JSON column as a STRING",
             Self::DotMatchesNewline => "did not let a dot in a regular expression match a line end",
             Self::RowsByName => "matched the fields of these ROWs by position",
+            Self::LongAverages => "gave the average of this DECIMAL 12 digits after the point, and failed beyond 26 before it",
             _ => return None,
         })
     }

@@ -1,4 +1,4 @@
-//! A job keeps only the rows and columns of a changelog that it reads, and none of a complete one.
+//! A job can keep only the rows and columns of a changelog that it reads, and keeps none of a complete one.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,7 @@ use tiderace_engine::{InputBatch, Pipeline};
 use crate::data::Rng;
 use crate::edits::EditedJob;
 
-const TABLE: &str =
-    "CREATE TABLE t (id BIGINT, state STRING, v BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory');";
+const TABLE: &str = "CREATE TABLE t (id BIGINT, state STRING, v BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'memory', 'scan.changelog.filter' = 'true');";
 const OPEN: &str = "CREATE MATERIALIZED VIEW open AS SELECT sum(v) AS s FROM t WHERE state = 'open';";
 const HELD: &str = "CREATE MATERIALIZED VIEW held AS SELECT sum(v) AS s FROM t WHERE state = 'held';";
 
@@ -38,6 +37,7 @@ fn finish_with(job: Pipeline, changes: &[(Value, i64)]) -> Result<u64, Code> {
 fn only_rows_that_a_reader_wants_are_kept() {
     let rows = Vec::from_iter((0..90).map(|id| (row(id, ["open", "held", "closed"][id as usize % 3], id), 1)));
     let complete = TABLE.replace("'memory'", "'memory', 'scan.changelog.complete' = 'true'");
+    let unasked = TABLE.replace("'true'", "'false'");
     for (sql, kept) in [
         (format!("{TABLE} {OPEN}"), 30),
         (format!("{} {OPEN}", TABLE.replace(", PRIMARY KEY (id) NOT ENFORCED", "")), 30),
@@ -46,6 +46,8 @@ fn only_rows_that_a_reader_wants_are_kept() {
         (format!("{TABLE} SELECT count(*) FROM t WHERE v < 20 AND TO_TIMESTAMP_LTZ(v, 0) < now()"), 20),
         (format!("{TABLE} {OPEN} SELECT count(*) FROM t"), 90),
         (format!("SET 'plan.version' = '2'; {TABLE} {OPEN}"), 90),
+        (format!("{unasked} {OPEN}"), 90),
+        (format!("SET 'plan.version' = '3'; {unasked} {OPEN}"), 30),
         (format!("SET 'source.project' = 'false'; {TABLE} {OPEN}"), 90),
         (format!("{} SELECT sum(v) FROM t WHERE r < 0", TABLE.replace("v BIGINT", "v BIGINT, r AS random()")), 90),
         (format!("{complete} {OPEN}"), 0),
@@ -182,5 +184,22 @@ fn a_job_that_has_all_rows_keeps_them_and_may_change_its_filter() {
         assert_eq!(run.view("open"), [sum]);
         assert!(!run.0.plan().withheld_rules().contains(&PlanRule::FilteredChangelogs));
         run.stop();
+    }
+}
+
+#[test]
+fn a_job_keeps_the_rows_that_it_began_with_whatever_its_table_says_later() {
+    let unasked = TABLE.replace(", 'scan.changelog.filter' = 'true'", "");
+    for (first, later, is_filtered) in [(TABLE, unasked.as_str(), true), (&unasked, TABLE, false)] {
+        let job = EditedJob::new(&["t"]);
+        let run = job.start(&format!("{first} {OPEN}"), 1);
+        run.insert("t", &[row(1, "open", 1), row(2, "held", 20)]);
+        run.stop();
+
+        let run = job.start(&format!("{later} {OPEN}"), 1);
+        assert!(run.verdicts().iter().all(|verdict| *verdict == Verdict::Keep), "{:?}", run.verdicts());
+        assert_eq!(run.0.explain().contains("passes the filter"), is_filtered);
+        run.change("t", &[(row(2, "held", 20), -1), (row(2, "open", 20), 1)]);
+        assert_eq!(run.view("open"), ["21"]);
     }
 }

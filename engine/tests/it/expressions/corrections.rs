@@ -158,6 +158,48 @@ fn forms_that_were_refused_or_slow_give_their_values() {
 }
 
 #[test]
+fn an_average_keeps_the_digits_that_are_declared() {
+    let folder = Folder::new();
+    let long = "1".repeat(30);
+    fs::write(folder.0.path().join("tokens"), format!("{long}\n{}\n", "3".repeat(30))).unwrap();
+    let tables = format!(
+        "CREATE TABLE tokens (amount DECIMAL(38, 0)) {};
+         CREATE VIEW copied AS SELECT amount AS x FROM tokens;
+         CREATE STREAM shared AS SELECT x FROM copied;
+         CREATE STREAM sums AS SELECT sum(CAST(coalesce(n, 2) AS DECIMAL(10, 0))) AS total FROM t GROUP BY id;",
+        folder.options("tokens", "csv")
+    );
+    let mean = "2".repeat(30);
+    for (query, expected) in [
+        ("SELECT avg(amount) FROM tokens", mean.as_str()),
+        ("SELECT avg(DISTINCT x + 0) FROM copied", &mean),
+        ("SELECT avg(total) FROM (SELECT sum(x) AS total FROM shared GROUP BY x)", &mean),
+        (&format!("SELECT avg(CAST(substr('{long}' || id, 1, 30) AS DECIMAL(38, 0))) FROM t"), &long),
+        ("SELECT avg(total) FROM sums", "1.666666666667"),
+    ] {
+        assert_eq!(folder.run(4, &format!("{tables} {query}")).as_deref(), Ok(expected), "{query}");
+    }
+}
+
+#[test]
+fn the_current_time_has_the_digits_of_its_type() {
+    let times = "now(), PROCTIME(), LOCALTIMESTAMP, CURRENT_TIMESTAMP".split(", ");
+    let micros = Vec::from_iter(times.map(|time| format!("EXTRACT(MICROSECOND FROM {time}) % 1000")));
+    let changing = "(SELECT n, CURRENT_TIMESTAMP AS seen FROM (SELECT id, count(*) AS n FROM t GROUP BY id))";
+    for query in [
+        format!("SELECT DISTINCT {} FROM t", micros.join(" + ")),
+        format!("SELECT DISTINCT EXTRACT(MICROSECOND FROM seen) % 1000 FROM {changing}"),
+    ] {
+        assert_eq!(Folder::new().run(4, &query).as_deref(), Ok("0"), "{query}");
+    }
+}
+
+#[test]
+fn isnull_is_an_operator() {
+    assert_eq!(Folder::new().run(4, "SELECT id FROM t WHERE n ISNULL AND NOT id + 1 ISNULL").as_deref(), Ok("3"));
+}
+
+#[test]
 fn the_setting_gives_flinks_results() {
     assert_corrected(
         FLINK,

@@ -21,8 +21,14 @@ fn tables() -> String {
         .concat()
 }
 
-fn explained(sql: &str) -> String {
-    let sql = (tables() + sql).replace("'memory'", "'filesystem', 'path' = 'in', 'format' = 'json'");
+/// Changelogs in which `k` is unique, so that every lookup by it finds one row.
+fn keyed_tables() -> String {
+    let options = "'filesystem', 'path' = 'in', 'format' = 'debezium-json'";
+    tables().replace("s STRING)", "s STRING, PRIMARY KEY (k) NOT ENFORCED)").replace("'memory'", options)
+}
+
+fn explained(tables: &str, sql: &str) -> String {
+    let sql = format!("{tables} {sql}").replace("'memory'", "'filesystem', 'path' = 'in', 'format' = 'json'");
     Planner::new().plan(&sql).unwrap_or_else(|errors| panic!("{sql}: {errors}")).explain(ExplainFormat::Text)
 }
 
@@ -45,9 +51,19 @@ fn a_delta_join_is_chosen_where_it_stores_less_and_explain_says_why() {
         (format!("{DELTA} SET 'join.state-ttl' = '1 h'; {ONE_KEY}"), 0, "not a delta join, because rows expire"),
         (format!("{DELTA} {}", ONE_KEY.replace("SELECT", "SELECT /*+ JOIN_ORDER(c, b) */")), 0, "because a hint"),
     ] {
-        let text = explained(&sql);
+        let text = explained(&keyed_tables(), &sql);
         let found = text.lines().filter(|line| line.trim().starts_with("Index#") && !line.contains("shown above")).count();
         assert!(found == indexes && text.contains(reason), "{sql}\n{text}");
+    }
+}
+
+#[test]
+fn joins_stay_pairwise_if_a_lookup_may_find_many_rows_or_the_inputs_only_grow() {
+    let without_keys = keyed_tables().replace(", PRIMARY KEY (k) NOT ENFORCED", "");
+    let only_grow = keyed_tables().replace("debezium-json", "json");
+    for tables in [without_keys, only_grow] {
+        assert!(!explained(&tables, ONE_KEY).contains("Index#"), "{tables}");
+        assert!(explained(&tables, &format!("SET 'plan.version' = '3'; {ONE_KEY}")).contains("DeltaJoin#"), "{tables}");
     }
 }
 
@@ -60,13 +76,14 @@ fn intermediate_rows_are_not_stored() {
         run.insert("b", &rows(1, 0..400));
         run.0.stop().unwrap().progress.nodes.iter().map(|node| node.state_bytes).sum::<u64>()
     };
-    let (chosen, pairwise) = (state_bytes(""), state_bytes("SET 'join.strategy' = 'pairwise';"));
-    assert!(chosen * 5 < pairwise, "{chosen} and {pairwise} bytes");
+    let (delta, pairwise) = (state_bytes(DELTA), state_bytes("SET 'join.strategy' = 'pairwise';"));
+    assert!(delta * 5 < pairwise, "{delta} and {pairwise} bytes");
 }
 
 #[test]
 fn a_job_keeps_its_strategy_and_its_rows_through_edits() {
-    for (first, is_delta) in [("", true), ("SET 'plan.version' = '2';", false), ("SET 'join.strategy' = 'pairwise';", false)] {
+    let firsts = [(DELTA, true), ("SET 'plan.version' = '3';", true), ("SET 'plan.version' = '2';", false), ("", false)];
+    for (first, is_delta) in firsts {
         let job = EditedJob::new(&[]);
         let run = job.start(&format!("{first} {} {ONE_KEY}", tables()), 2);
         run.insert("a", &rows(1, 1..2));
@@ -84,12 +101,12 @@ fn a_job_keeps_its_strategy_and_its_rows_through_edits() {
 #[test]
 fn a_join_on_other_keys_is_rebuilt_from_the_indexes() {
     let job = EditedJob::new(&[]);
-    let run = job.start(&(tables() + ONE_KEY), 3);
+    let run = job.start(&(tables() + DELTA + ONE_KEY), 3);
     run.insert("a", &[rows(1, 1..2), rows(2, 2..3)].concat());
     run.insert("b", &[rows(1, 7..8), rows(2, 7..8)].concat());
     run.insert("c", &rows(7, 3..4));
     run.stop();
-    let run = job.start(&(tables() + &ONE_KEY.replace("b.k = c.k", "b.v = c.k")), 2);
+    let run = job.start(&(tables() + DELTA + &ONE_KEY.replace("b.k = c.k", "b.v = c.k")), 2);
     run.insert("c", &rows(7, 4..5));
     assert_eq!(run.view("v"), ["1 7 3", "1 7 4", "2 7 3", "2 7 4"]);
 }
@@ -98,7 +115,7 @@ fn a_join_on_other_keys_is_rebuilt_from_the_indexes() {
 fn joins_that_become_pairwise_get_the_rows_of_the_indexes() {
     for (changelogs, setting) in [(&NAMES[..0], "'join.state-ttl' = '1 d'"), (&NAMES[..], "'join.strategy' = 'pairwise'")] {
         let job = EditedJob::new(changelogs);
-        let run = job.start(&(tables() + ONE_KEY), 2);
+        let run = job.start(&(tables() + DELTA + ONE_KEY), 2);
         for name in NAMES {
             run.insert(name, &[rows(1, 1..2), rows(2, 2..3)].concat());
         }
@@ -114,7 +131,7 @@ fn joins_that_become_pairwise_get_the_rows_of_the_indexes() {
 fn the_delete_of_an_unknown_row_fails_or_is_ignored_as_consistency_says() {
     for (table, consistency) in [("a", "strict"), ("c", "strict"), ("a", "lenient"), ("c", "lenient")] {
         let job = EditedJob::new(&NAMES);
-        let run = job.start(&format!("SET 'consistency' = '{consistency}'; {} {ONE_KEY}", tables()), 2);
+        let run = job.start(&format!("{DELTA} SET 'consistency' = '{consistency}'; {} {ONE_KEY}", tables()), 2);
         for name in NAMES {
             run.insert(name, &rows(1, 1..2));
         }

@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use tiderace_engine::plan::PlanVersion;
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint};
 use tiderace_testing::rounds;
 
@@ -31,7 +32,13 @@ fn queries_end_with_the_rows_of_the_model() {
         let query = query(rng, &tables, [1, 1, 2, 1, 1, 1, 1, 2, 1, 1, 1, 1, 3][seed as usize % 13]);
         let (tables, inputs) = inputs(tables, &query.sql, rng);
         let options = JobOptions { cores: 1 + rng.below(3) as usize, poll_rows: 4 << rng.below(4), ..JobOptions::default() };
-        let got = run_with(&tables, inputs, &query.sql, seed, options).map(|(rows, _)| rows);
+        let run = |sql: &str| run_with(&tables, inputs.clone(), sql, seed, options.clone()).map(|(rows, _)| rows);
+        // Jobs that have started under the previous version keep running under it.
+        let previous = format!("SET 'plan.version' = '{}'; {}", PlanVersion::NEWEST.number() - 1, query.sql);
+        if seed % rounds(8, 1) == 0 && run(&previous) != Ok(query.expected()) {
+            failures.push(format!("TIDERACE_SEED={seed} {previous}"));
+        }
+        let got = run(&query.sql);
         if got != Ok(query.expected()) {
             failures.push(format!("TIDERACE_SEED={seed} {}\n  got      {got:?}\n  expected {:?}", query.sql, query.expected()));
         }

@@ -1,6 +1,7 @@
 //! What the planner accepts, rejects and explains.
 
 mod catalogs;
+mod earlier_versions;
 mod explain;
 mod fingerprints;
 mod large;

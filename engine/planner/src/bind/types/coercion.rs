@@ -23,9 +23,11 @@ use datafusion::optimizer::analyzer::type_coercion::{TypeCoercion, TypeCoercionR
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 
 use super::json_columns::is_declared_json;
+use super::long_numbers::IsLong;
 use super::text_literals;
 use crate::expr::column_at;
 use crate::expr::kept_names::keep_names;
+use crate::expr::lineage::{Inputs, Property};
 use crate::expr::number_types::{By, Side, arithmetic, averaged, compared, cut, float_of};
 use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, json_text, number_cast};
 use crate::settings::edition::Edition;
@@ -93,7 +95,12 @@ fn node(plan: LogicalPlan, rules: &LogicalRules) -> Result<Transformed<LogicalPl
         other => other,
     };
     let names = NamePreserver::new(&plan);
-    let types = Types { schema: &schema, rules };
+    let input = match &plan {
+        LogicalPlan::Aggregate(aggregate) => Some(aggregate.input.clone()),
+        LogicalPlan::Window(window) => Some(window.input.clone()),
+        _ => None,
+    };
+    let types = Types { schema: &schema, aggregated: input.as_deref(), rules };
     plan.map_exprs(|expr| keep_names(&names, expr, &mut |expr| Ok(Transformed::yes(types.of(expr)?.0))))?
         .map_data(|plan| TypeCoercionRewriter::new(&schema).coerce_plan(plan))?
         .map_data(LogicalPlan::recompute_schema)
@@ -156,6 +163,8 @@ fn literal(value: ScalarValue) -> ScalarValue {
 /// The expressions of one node.
 struct Types<'s> {
     schema: &'s DFSchema,
+    /// The input of the node, if it has aggregates.
+    aggregated: Option<&'s LogicalPlan>,
     rules: &'s LogicalRules,
 }
 
@@ -417,11 +426,14 @@ impl Types<'_> {
             && self.rules.uses(PlanRule::JsonValues)
     }
 
-    /// An average keeps all integer digits of its argument, and a sum has 38. Like a quotient, it gives some up for a fraction.
+    /// An average keeps all integer digits of its argument, and a sum has 38. Like a quotient, it gives some up for a fraction,
+    /// unless they are declared.
     fn narrow_for_average(&self, args: &mut [Expr]) -> Result<()> {
         let [value] = args else { return Ok(()) };
         let from = value.get_type(self.schema)?;
-        if let Some(to) = averaged(&from).filter(|_| self.rules.uses(PlanRule::AverageScale)) {
+        let Some(to) = averaged(&from).filter(|_| self.rules.uses(PlanRule::AverageScale)) else { return Ok(()) };
+        let is_long = self.aggregated.is_some_and(|input| IsLong::of_expr(value, &Inputs::of(&[input])).0);
+        if !(is_long && self.rules.uses(PlanRule::LongAverages)) {
             *value = converted(std::mem::take(value), &from, &to);
         }
         Ok(())
@@ -616,7 +628,7 @@ fn union(union: Union) -> Result<Union> {
 fn values(rows: Values, rules: &LogicalRules) -> Result<Values> {
     let Values { schema, mut values } = rows;
     let empty = DFSchema::empty();
-    let types = Types { schema: &empty, rules };
+    let types = Types { schema: &empty, aggregated: None, rules };
     let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
     for (at, field) in fields.iter_mut().enumerate() {
         if !matches!(field.data_type(), DataType::Decimal128(..) | DataType::Decimal256(..) | DataType::UInt64) {

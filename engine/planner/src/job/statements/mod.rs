@@ -324,6 +324,7 @@ impl ScriptPlanner<'_> {
                     check_clauses(create, &planned.def, connector)?;
                 }
                 let leaf = Leaf {
+                    long_columns: Vec::new(),
                     name: planned.def.name.clone(),
                     kind: LeafKind::Table,
                     schema: planned.schema.clone(),

@@ -9,6 +9,7 @@ use datafusion::logical_expr::LogicalPlan;
 use super::{Destination, Output, QuerySink, ScriptPlanner};
 use crate::bind::context::{Leaf, LeafKind, Relation};
 use crate::bind::names::field_names::{cast_columns, name_expressions};
+use crate::bind::types::long_numbers;
 use crate::bind::views::View;
 use crate::diagnostics::{diagnose, external};
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -71,7 +72,8 @@ impl ScriptPlanner<'_> {
             ViewKind::Stream | ViewKind::Materialized => {
                 let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span, self.trace)?;
                 Emission::from_clause(&create.query.emit)?;
-                let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema, event_time: None };
+                let long_columns = long_numbers::of_view(&analyzed);
+                let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema, event_time: None, long_columns };
                 self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
                 let is_materialized = create.kind == ViewKind::Materialized;
                 let destination = Destination::Shared { name, is_materialized };

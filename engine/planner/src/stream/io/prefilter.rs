@@ -1,4 +1,5 @@
-//! Drops the rows of a changelog that no reader wants, and the columns that only decide that, before the job stores it.
+//! Drops the rows of a changelog that no reader wants, and the columns that only decide that, before the job stores it. A table
+//! must ask for that, as it rules out most edits of the filters.
 //!
 //! A retraction has the values of its insert, so a deterministic condition passes both or neither. With a primary key, the
 //! filter runs in `KnownRows`, which checks that.
@@ -221,7 +222,10 @@ pub(crate) fn narrow(
     let has_flag = !key.is_empty();
     let is_routable = !key.iter().any(|at| varies(table, *at)) && KeyCodec::new(&table.schema, key).is_ok();
     // The node that restores metadata comes first, and would store all rows anyway.
-    if !is_filtered || has_flag && (restores_metadata || !is_routable) || !builder.uses(PlanRule::FilteredChangelogs) {
+    let is_possible = is_filtered && !(has_flag && (restores_metadata || !is_routable));
+    // A job that lacks rows can't get them back, whatever its table says now.
+    let is_wanted = || table.filters_changelog || stored.is_some() || !builder.uses(PlanRule::WholeChangelogs);
+    if !(is_possible && builder.uses(PlanRule::FilteredChangelogs) && is_wanted()) {
         builder.changelogs.prefilters.chosen.insert(name.clone(), Prefilter::default());
         return Ok(None);
     }

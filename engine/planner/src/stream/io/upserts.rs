@@ -10,7 +10,7 @@ use super::readers::Reader;
 use crate::bind::table::{PlannedTable, has_format_of};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::Connector;
-use crate::connect::table_options::CHANGELOG_COMPLETE;
+use crate::connect::table_options::{CHANGELOG_COMPLETE, CHANGELOG_FILTER};
 use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{clock, column_at, unqualified};
 use crate::ids::NodeId;
@@ -51,11 +51,17 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
             && builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader))
             && builder.uses(PlanRule::RepeatedChanges)
     };
-    if table.is_complete && key_of(def)?.is_some() {
-        let message = format!("table `{}`: upserts lack their old rows, so they are not a complete changelog", def.name);
+    let needs_old_rows = [
+        (table.is_complete, CHANGELOG_COMPLETE, "are not a complete changelog"),
+        (table.filters_changelog, CHANGELOG_FILTER, "cannot be filtered before they are kept"),
+    ];
+    if let Some((_, option, outcome)) = needs_old_rows.into_iter().find(|(is_set, ..)| *is_set)
+        && key_of(def)?.is_some()
+    {
+        let message = format!("table `{}`: upserts lack their old rows, so they {outcome}", def.name);
         return Err(Diagnostic::new(Code::InvalidOption, message)
-            .at(def.options.span(CHANGELOG_COMPLETE).unwrap_or(def.span))
-            .hint(format!("remove '{CHANGELOG_COMPLETE}'; the job keeps the last row of each key")));
+            .at(def.options.span(option).unwrap_or(def.span))
+            .hint(format!("remove '{option}'; the job keeps the last row of each key")));
     }
     if !has_changelog_format(def) || !table.changes_repeat.unwrap_or_else(repeats_by_default) {
         return key_of(def);

@@ -20,6 +20,7 @@ use crate::operators::PORT_MAIN;
 use crate::operators::chain::{FusedChain, Step};
 use crate::operators::join::{IndexLayout, IndexLookupPlan, IndexRole, JoinColumn};
 use crate::runtime::graph::Route;
+use crate::settings::version::PlanRule;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::emission::Emission;
 use crate::stream::op::{DeltaJoinOp, StreamOp};
@@ -60,10 +61,18 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         return Ok(None);
     }
     super::check_emission(builder, None, emission)?;
+    let streams: Result<Vec<Stream>> = region.inputs.iter().map(|it| builder.build(&it.plan, &Emission::default())).collect();
+    let streams = streams?;
+    // Inputs that only grow are given a time to live sooner or later. Only pairwise joins keep their state through that edit.
+    let only_grow = streams.iter().all(|stream| stream.kind == ChangeKind::Append);
+    if only_grow && !region.is_required && builder.uses(PlanRule::ProvenJoins) {
+        return Ok(None);
+    }
+
     builder.delta_joins.built.insert(join.clone());
     let result: Option<Vec<InputColumn>> = join.schema.columns().iter().map(|column| region.column(column)).collect();
     let result = result.ok_or_else(|| Diagnostic::internal("a column of a join is in none of its inputs"))?;
-    let inputs = index_inputs(builder, &region)?;
+    let inputs = index_inputs(builder, &region, &streams)?;
     let kind = inputs.iter().fold(ChangeKind::Append, |kind, input| kind.and(input.changes.kind));
     let planner = JoinPlanner { region: &region, inputs, result };
     let node = planner.add_nodes(builder, kind, &reason)?;
@@ -80,9 +89,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
 }
 
 /// Adds the indexes that the job doesn't have yet.
-fn index_inputs(builder: &mut Builder<'_>, region: &DeltaRegion) -> Result<Vec<Indexed>> {
-    let streams =
-        region.inputs.iter().map(|input| builder.build(&input.plan, &Emission::default())).collect::<Result<Vec<_>>>()?;
+fn index_inputs(builder: &mut Builder<'_>, region: &DeltaRegion, streams: &[Stream]) -> Result<Vec<Indexed>> {
     for path in &region.paths {
         let input = &region.inputs[path.start];
         let mut keys = Vec::from_iter(region.indexes().into_iter().filter(|(of, _)| *of == path.start).map(|(_, key)| key));

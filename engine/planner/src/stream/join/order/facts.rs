@@ -29,6 +29,8 @@ pub(super) struct Facts {
     pub share: f64,
     /// Sets of columns that are unique.
     pub keys: Vec<Vec<usize>>,
+    /// An outer join may repeat rows, so `rows` and `keys` are only estimates.
+    pub may_repeat: bool,
     pub tables: BTreeSet<String>,
     /// Whether a column may be a time attribute.
     pub has_time: bool,
@@ -36,7 +38,7 @@ pub(super) struct Facts {
 
 impl Default for Facts {
     fn default() -> Self {
-        Self { rows: None, share: 1.0, keys: Vec::new(), tables: BTreeSet::new(), has_time: false }
+        Self { rows: None, share: 1.0, keys: Vec::new(), may_repeat: false, tables: BTreeSet::new(), has_time: false }
     }
 }
 
@@ -69,6 +71,7 @@ impl Tables<'_> {
                 rows: self.rows.get(&leaf.name).map(|rows| *rows as f64),
                 share: 1.0,
                 keys: Some(table.def.primary_key.clone()).filter(|key| !key.is_empty()).into_iter().collect(),
+                may_repeat: false,
                 tables: [leaf.name.clone()].into(),
                 has_time: table.watermark.is_some() || table.computed.iter().flatten().any(clock::needs_time),
             },
@@ -98,7 +101,8 @@ impl Tables<'_> {
                 Facts { rows: self.estimate(&groups.input).rows, keys: vec![key], ..Facts::default() }
             }
             LogicalPlan::Join(join) => match join.join_type {
-                JoinType::Left | JoinType::LeftMark => self.estimate(&join.left),
+                JoinType::Left => Facts { may_repeat: true, ..self.estimate(&join.left) },
+                JoinType::LeftMark => self.estimate(&join.left),
                 JoinType::LeftSemi | JoinType::LeftAnti => {
                     let left = self.estimate(&join.left);
                     Facts { share: left.share * OTHER_SHARE, ..left }

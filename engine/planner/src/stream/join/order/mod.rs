@@ -110,7 +110,8 @@ impl<'a, 't> Orderer<'a, 't> {
 
     /// After all queries: the regions that become delta joins, each with the reason, by their last join.
     pub(crate) fn delta_joins(&mut self) -> HashMap<Join, (Rc<DeltaRegion>, String)> {
-        let mut chosen = strategy::choose(std::mem::take(&mut self.candidates), std::mem::take(&mut self.pairwise));
+        let needs_proof = || self.builder.uses(PlanRule::ProvenJoins);
+        let mut chosen = strategy::choose(std::mem::take(&mut self.candidates), std::mem::take(&mut self.pairwise), &needs_proof);
         chosen.retain(|_| self.builder.joins.strategy == JoinStrategy::Delta || self.builder.uses(PlanRule::DeltaJoins));
         chosen.into_iter().map(|mut it| (it.joins.swap_remove(0), (Rc::new(it.region), it.reason.unwrap_or_default()))).collect()
     }
@@ -191,7 +192,7 @@ impl<'a, 't> Orderer<'a, 't> {
         let as_written = region.steps();
         let has_choice = fixed.len() < as_written.len() && as_written.len() > 1 && !expires;
         let is_written_allowed = fixed.iter().all(|step| as_written.contains(step));
-        let best = (has_choice || !is_written_allowed).then(|| search.complete(fixed)).flatten();
+        let best = (has_choice || !is_written_allowed).then(|| self.best_order(&search, fixed, &as_written)).flatten();
         if best.is_none() && !is_written_allowed && !hinted.is_empty() {
             return Err(not_movable());
         }
@@ -243,6 +244,19 @@ impl<'a, 't> Orderer<'a, 't> {
         Ok(ordered)
     }
 
+    /// The order that begins with `fixed` and is estimated to store least, among those that can't store far more than `written`.
+    fn best_order(&self, search: &Search<'_>, fixed: &[Step], written: &[Step]) -> Option<Vec<Step>> {
+        let estimated = search.complete(fixed, &|_| true)?;
+        let is_written_allowed = fixed.iter().all(|step| written.contains(step));
+        let is_unused = is_written_allowed && !search.is_better(&estimated, written);
+        let is_limited = estimated[fixed.len()..].iter().all(|[left, right]| search.is_limited(left | right));
+        if is_unused || is_limited || !self.builder.uses(PlanRule::ProvenJoins) {
+            return Some(estimated);
+        }
+        let limited = search.complete(fixed, &|joined| search.is_limited(joined));
+        limited.or_else(|| Some(if is_written_allowed { written.to_vec() } else { estimated }))
+    }
+
     /// Which rows expire depends on the order, so only the user may change it.
     fn expires(&self, join: &Join) -> bool {
         ttl::is_hinted(join) || self.builder.joins.ttl_us_of(&join.left).is_some()
@@ -266,7 +280,7 @@ impl<'a, 't> Orderer<'a, 't> {
         };
         let with_paths = |delta: DeltaRegion| {
             let paths = stored.and_then(|paths| delta.paths_for(paths.as_ref()?)).or_else(|| delta.paths_for(&search.paths()))?;
-            Some(DeltaRegion { paths, ..delta })
+            Some(DeltaRegion { paths, is_required: reason.is_some(), ..delta })
         };
         let Some(delta) = delta.and_then(with_paths) else { return self.pairwise.extend(joins) };
         let mut candidate = Candidate::new(delta, joins, search, steps, result);

@@ -73,6 +73,8 @@ pub(crate) struct DeltaRegion {
     pub conditions: Vec<(Expr, Inputs)>,
     /// One for each input, that of the largest first.
     pub paths: Vec<Path>,
+    /// The user asked for it, or the job has stored it. Otherwise the planner may still join it pairwise.
+    pub is_required: bool,
 }
 
 impl DeltaRegion {
@@ -112,7 +114,7 @@ impl DeltaRegion {
             });
         }
         let conditions = region.written.iter().flat_map(|join| join.others.clone()).collect();
-        Ok(Self { inputs, classes, conditions, paths: Vec::new() })
+        Ok(Self { inputs, classes, conditions, paths: Vec::new(), is_required: false })
     }
 
     /// `None` unless there is an order for each input, which reaches all others by keys.

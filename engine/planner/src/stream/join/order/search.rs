@@ -96,6 +96,36 @@ impl<'a> Search<'a> {
         to & !known == 0
     }
 
+    /// Like [`Self::finds_one`], but only by keys that are certain.
+    fn proves_one(&self, from: Inputs, to: Inputs) -> bool {
+        self.finds_one(from, to) && members(to).all(|input| !self.facts[input].may_repeat)
+    }
+
+    /// Whether keys or measured sizes show that `joined` has no more rows than an input or a join of the written order.
+    pub(super) fn is_limited(&self, joined: Inputs) -> bool {
+        let inputs = (0..self.facts.len()).map(|input| 1 << input);
+        let mut written = inputs.chain(self.region.steps().into_iter().map(|[left, right]| left | right));
+        if written.any(|part| part & !joined == 0 && self.proves_one(part, joined & !part)) {
+            return true;
+        }
+
+        let measured = |facts: &Facts| facts.rows.filter(|_| !facts.may_repeat);
+        let pairs: Option<f64> = members(joined).map(|input| measured(&self.facts[input])).product();
+        let mut unfiltered = self.facts.iter().filter(|facts| facts.share >= 1.0).filter_map(measured);
+        pairs.is_some_and(|pairs| unfiltered.any(|rows| pairs <= rows))
+    }
+
+    /// Whether a change reads no more rows along its path than it does in the pairwise joins `steps`. Each lookup before the last
+    /// must find one row, or give the rows of one of those joins. Otherwise it may find many that a later one drops.
+    pub(super) fn reads_no_more(&self, path: &[usize], steps: &[Step]) -> bool {
+        let mut joined = 0;
+        path[..path.len() - 1].iter().all(|input| {
+            let before = joined;
+            joined |= 1 << input;
+            before == 0 || self.proves_one(before, 1 << input) || steps.iter().any(|[left, right]| left | right == joined)
+        })
+    }
+
     pub(super) fn has_key(&self, step @ [left, right]: Step) -> bool {
         self.classes.values().any(|class| class & left != 0 && class & right != 0)
             || self.region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, step))
@@ -150,8 +180,8 @@ impl<'a> Search<'a> {
         steps
     }
 
-    /// An order that begins with `fixed`; `None` if it would need a join without a key.
-    pub(super) fn complete(&self, fixed: &[Step]) -> Option<Vec<Step>> {
+    /// An order that begins with `fixed`; `None` if it would need a join without a key, or one that it doesn't `allow`.
+    pub(super) fn complete(&self, fixed: &[Step], allow: &dyn Fn(Inputs) -> bool) -> Option<Vec<Step>> {
         let (mut parts, mut steps, written) = (self.inputs(), fixed.to_vec(), self.region.steps());
         fixed.iter().for_each(|step| _ = self.join(&mut parts, *step));
         while parts.len() > 1 {
@@ -159,6 +189,7 @@ impl<'a> Search<'a> {
             // The side that comes first in the text is the left one.
             let pairs =
                 pairs.filter(|[left, right]| left.trailing_zeros() < right.trailing_zeros() && self.has_key([*left, *right]));
+            let pairs = pairs.filter(|[left, right]| allow(left | right));
             let rated = pairs.map(|step| (self.estimate(&parts, step).cost(), !written.contains(&step), step));
             let (.., step) = rated.min_by(|a, b| a.0.total_cmp(&b.0).then((a.1, a.2).cmp(&(b.1, b.2))))?;
             self.join(&mut parts, step);

@@ -28,6 +28,8 @@ pub(super) struct Candidate {
     pub joins: Vec<Join>,
     /// Why it is a delta join, if that is decided.
     pub reason: Option<String>,
+    /// Whether no change can read more rows than it does in the pairwise joins.
+    reads_no_more: bool,
     pairwise_bytes: f64,
     index_bytes: Vec<f64>,
 }
@@ -55,7 +57,8 @@ impl Candidate {
             stored.iter().map(|(part, (_, is_unique))| side_bytes(*part, PAIRWISE_RECORDS_PER_KEY, *is_unique)).sum();
         let of_index = |(input, key): (usize, &[usize])| side_bytes(1 << input, 1.0, region.inputs[input].is_unique(key));
         let index_bytes = region.indexes().into_iter().map(of_index).collect();
-        Self { region, joins, reason: None, pairwise_bytes, index_bytes }
+        let reads_no_more = region.orders().iter().all(|path| search.reads_no_more(path, steps));
+        Self { region, joins, reason: None, reads_no_more, pairwise_bytes, index_bytes }
     }
 
     fn indexes(&self) -> impl Iterator<Item = ((&IndexedRows, &[usize]), f64)> {
@@ -65,7 +68,11 @@ impl Candidate {
 }
 
 /// The candidates that become delta joins, with their reasons. `pairwise` has the joins of all other regions.
-pub(super) fn choose(mut candidates: Vec<Candidate>, mut pairwise: HashSet<Join>) -> Vec<Candidate> {
+pub(super) fn choose(
+    mut candidates: Vec<Candidate>,
+    mut pairwise: HashSet<Join>,
+    needs_proof: &dyn Fn() -> bool,
+) -> Vec<Candidate> {
     // Equal regions run once.
     candidates.sort_by_key(|candidate| candidate.reason.is_none());
     let mut seen = HashSet::new();
@@ -78,7 +85,8 @@ pub(super) fn choose(mut candidates: Vec<Candidate>, mut pairwise: HashSet<Join>
             let estimate = || format!("estimated to store {:.0} % of what pairwise joins would", (share * 100.0).ceil());
             // Two inputs have no intermediate rows.
             let has_use = it.joins.len() > 1 || it.indexes().any(|(index, _)| readers[&index] > 1.0);
-            it.reason.clone().or_else(|| (has_use && share <= BYTES_SHARE_MAX && !pairwise.contains(&it.joins[0])).then(estimate))
+            let stores_less = has_use && share <= BYTES_SHARE_MAX && !pairwise.contains(&it.joins[0]);
+            it.reason.clone().or_else(|| (stores_less && (it.reads_no_more || !needs_proof())).then(estimate))
         };
         let reasons: Vec<Option<String>> = candidates.iter().map(reason).collect();
         if !reasons.contains(&None) {
