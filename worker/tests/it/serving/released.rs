@@ -17,7 +17,9 @@ fn a_subscription_resumes_from_a_token_of_a_release_over_a_filtered_changelog() 
     assert_eq!(Vec::from_iter(rows.iter().map(|row| row.split_once('|').unwrap().1)), ["-1|1", "1|301"]);
 
     // A row that the filter kept leaves it, and one that it dropped enters it.
-    let changes = r#"{"op": "+U", "data": {"id": 1, "state": "held", "n": 1}}
+    let changes = r#"{"op": "-U", "data": {"id": 1, "state": "open", "n": 1}}
+        {"op": "+U", "data": {"id": 1, "state": "held", "n": 1}}
+        {"op": "-U", "data": {"id": 2, "state": "held", "n": 20}}
         {"op": "+U", "data": {"id": 2, "state": "open", "n": 20}}"#;
     fs::write(folder.path().join("in/.next"), changes).unwrap();
     fs::rename(folder.path().join("in/.next"), folder.path().join("in/2.json")).unwrap();

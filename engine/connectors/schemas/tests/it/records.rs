@@ -209,6 +209,34 @@ fn a_long_value_that_debezium_did_not_send_is_marked_for_upserts_and_otherwise_r
     assert!(outcomes[0] == "TR-3108" && outcomes[1].is_array(), "{outcomes:?}");
 }
 
+#[test]
+fn a_debezium_row_has_the_same_image_as_a_new_row_and_as_an_old_one() {
+    let row = json!({ "type": "record", "name": "Row", "fields": [
+        { "name": "id", "type": "int" },
+        { "name": "unread", "type": "int" },
+    ] });
+    let envelope = json!({ "type": "record", "name": "Envelope", "fields": [
+        { "name": "before", "type": ["null", row] },
+        { "name": "after", "type": ["Row", "null"] },
+        { "name": "op", "type": "string" },
+    ] });
+    let mut case = Case::new("debezium-avro-confluent", "id INT", &[]);
+    case.schemas.push(json!({ "schema": envelope.to_string() }));
+    let mut decoder = decoder(&case, &registry(&case).0);
+    // After the frame, the rows (1, 1) and (1, 2): an insert of the first, its update to the second, and the delete of that.
+    let changes: [&[u8]; 3] = [&[0, 0, 2, 2, 2, b'c'], &[2, 2, 2, 0, 2, 4, 2, b'u'], &[2, 2, 4, 2, 2, b'd']];
+    let records = changes.map(|change| [&[0; 5], change].concat());
+    decode(&mut *decoder, &records);
+
+    let mut images = Vec::new();
+    for record in &records {
+        decoder.row_images(record, &mut images);
+    }
+    let [first, first_as_old, second, second_as_old] = images[..] else { panic!("{images:?}") };
+    assert_eq!([first.hash, second.hash], [first_as_old.hash, second_as_old.hash]);
+    assert_ne!(first.hash, second.hash);
+}
+
 /// A record of [`FLAT_FIELDS`], each in a union with null; sometimes damaged.
 fn flat_record(below: &mut impl FnMut(u64) -> u64) -> Vec<u8> {
     let mut record = Vec::new();
