@@ -44,7 +44,9 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
     let metadata = &*draft.base.metadata;
     let (mut list, mut unseen) = (Vec::new(), removed.iter().map(|entry| entry.name()).collect::<HashSet<_>>());
     let removed: HashSet<_> = removed.iter().map(|entry| entry.key()).collect();
-    for ((content, spec), mut group) in groups(draft, added, &removed)? {
+    let groups = groups(draft, added, &removed)?;
+    let in_use = shared_files_in_use(draft, &removed)?;
+    for ((content, spec), mut group) in groups {
         if metadata.parsed(MERGE_MANIFESTS)?.unwrap_or(true) {
             group.merge_small_manifests();
         }
@@ -52,7 +54,11 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
         for listed in draft.base.live(&group.rewritten)? {
             let key = listed.entry.key();
             unseen.remove(&listed.entry.name());
-            files.push((if removed.contains(&key) { ManifestStatus::Deleted } else { ManifestStatus::Existing }, listed.clone()));
+            if !removed.contains(&key) {
+                files.push((ManifestStatus::Existing, listed.clone()));
+            } else if !in_use.contains(listed.entry.file.file_path()) {
+                files.push((ManifestStatus::Deleted, listed.clone()));
+            }
         }
         let spec = metadata.spec(spec)?;
         let builder = ManifestBuilder { metadata, spec, content, snapshot_id: draft.id, sequence_number: draft.sequence_number };
@@ -68,6 +74,21 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
         Some(path) => Err(Diagnostic::internal(format!("a commit removes '{path}', which is not in the table"))),
         None => Ok(list.into()),
     }
+}
+
+/// The paths of the delete files that lose some of their vectors, but keep others. Such a vector gets no DELETED entry, since any
+/// engine may remove that entry's whole file when the snapshot expires.
+fn shared_files_in_use(draft: &Draft<'_>, removed: &HashSet<(&str, i64)>) -> Result<HashSet<String>> {
+    if removed.is_empty() {
+        return Ok(HashSet::new());
+    }
+    let paths = HashSet::<&str>::from_iter(removed.iter().map(|(path, _)| *path));
+
+    let mut manifests = draft.base.list(draft.base.record.as_ref())?.to_vec();
+    manifests.retain(|manifest| manifest.file.content == ManifestContentType::Deletes);
+    let keys = draft.base.live(&manifests)?.into_iter().map(|listed| listed.entry.key());
+    let kept = keys.filter(|key| paths.contains(key.0) && !removed.contains(key));
+    Ok(kept.map(|(path, _)| path.to_owned()).collect())
 }
 
 /// Gives a range of row IDs to each data manifest that has none: the new ones, and all after an upgrade. Returns their number.

@@ -105,6 +105,15 @@ def lineage(name):
     return {key: (row_id, sequence) for sequence, key, row_id in sorted(found)}
 
 
+def deleted_and_live_vector_files(name):
+    """The Puffin files that the newest snapshot lets another engine remove when it expires, and those that it needs."""
+    table = load(name)
+    manifests = avro_records(table, table.current_snapshot().manifest_list)
+    entries = [entry for manifest in manifests for entry in avro_records(table, manifest["manifest_path"])]
+    vectors = [(entry["status"] == 2, entry["data_file"]["file_path"]) for entry in entries if entry["data_file"]["content"] == 1]
+    return [sorted({path for is_deleted, path in vectors if is_deleted == wanted}) for wanted in (True, False)]
+
+
 def most_delete_files(name):
     return max(len(task.delete_files) for task in load(name).scan().plan_files())
 

@@ -55,3 +55,23 @@ fn vectors_share_a_file_and_are_replaced_one_by_one() {
     table.insert(&columns, &values(1..10, "c")).unwrap();
     assert_eq!(table.read("(v STRING)").unwrap().concat(), "b".repeat(9) + &"c".repeat(11));
 }
+
+#[test]
+fn a_file_is_listed_as_deleted_only_with_its_last_vector() {
+    skip_without_peer!();
+    let table = Table::local().with("format-version", 3).with("auto-compaction", false);
+    let upsert = |rows: &str| {
+        table.insert(&format!("{KEYED} PARTITIONED BY (v)"), rows).unwrap();
+        peer!(deleted_and_live_vector_files(table.name) -> (Vec<String>, Vec<String>))
+    };
+    upsert(&format!("{}, {}", values(0..10, "a"), values(10..20, "b")));
+    let (_, shared) = upsert(&values([0, 10], "c"));
+    assert_eq!(shared.len(), 1);
+
+    let (deleted, live) = upsert(&values(1..10, "c"));
+    assert!(!deleted.contains(&shared[0]) && live.contains(&shared[0]), "{deleted:?} {live:?}");
+
+    let (deleted, live) = upsert(&values(11..20, "c"));
+    assert!(deleted.contains(&shared[0]) && !live.contains(&shared[0]), "{deleted:?} {live:?}");
+    assert_eq!(table.read("(v STRING)").unwrap().concat(), "c".repeat(20));
+}
