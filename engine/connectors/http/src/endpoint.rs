@@ -16,8 +16,9 @@ use tiderace_connect::format::cells::row_json;
 use crate::client::{Attempt, Fault, Reply, Tls, parse_url, url_text};
 use crate::codes::Codes;
 use crate::delivery::lock;
+use crate::gateway;
 use crate::oidc::Tokens;
-use crate::options::{self, RETRY_CODES, TLS, TOKEN_URL, URL, URL_MAP};
+use crate::options::{self, NO_ROW_CODES, RETRY_CODES, TLS, TOKEN_URL, URL, URL_MAP};
 use crate::template::{Template, Values};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -31,12 +32,35 @@ pub(crate) struct Endpoint {
     headers: Vec<(HeaderName, Template)>,
     success: Codes,
     retried: Codes,
-    ignored: Codes,
+    ignored: Ignored,
     timeout: Duration,
     tls: Tls,
     tokens: Option<Tokens>,
     /// A `Retry-After` holds back all requests of the table in this process.
     paused_until: Mutex<Instant>,
+}
+
+/// The responses that are neither a success nor a failure.
+pub(crate) enum Ignored {
+    /// A 404 of the service itself. One of a gateway is an outage.
+    OwnNotFound,
+    /// These statuses, whoever sends them.
+    Statuses(Codes),
+}
+
+impl Ignored {
+    fn contains(&self, reply: &Reply) -> Attempt<bool> {
+        match self {
+            Self::OwnNotFound if gateway::has_no_route(reply) => {
+                let why = format!(
+                    "status 404 from what seems to be a gateway (if it means that the key has no row, set '{NO_ROW_CODES}' = '404')"
+                );
+                Err(Fault::Unavailable(why, reply.retry_after()))
+            }
+            Self::OwnNotFound => Ok(reply.status == StatusCode::NOT_FOUND),
+            Self::Statuses(codes) => Ok(codes.contains(reply.status)),
+        }
+    }
 }
 
 /// The same in each try.
@@ -54,7 +78,7 @@ pub(crate) enum Outcome {
 
 impl Endpoint {
     /// `prefix` begins the options that lookups and the sink each have.
-    pub(crate) fn read(table: &TableSpec<'_>, prefix: &str, method: &str, ignored: Codes) -> Result<Arc<Self>> {
+    pub(crate) fn read(table: &TableSpec<'_>, prefix: &str, method: &str, ignored: Ignored) -> Result<Arc<Self>> {
         let options = table.options;
         let ((url, sample), headers, tokens) = (read_url(table)?, read_headers(table, prefix)?, Tokens::read(options)?);
         let logins = [tokens.is_some(), sample.authority().contains('@'), headers.iter().any(|(name, _)| name == AUTHORIZATION)];
@@ -124,7 +148,7 @@ impl Endpoint {
     /// Tries once. Callers wait for the end of [`Self::pause`] first.
     pub(crate) async fn send(&self, client: &Client, request: &Request) -> Attempt<Outcome> {
         let outcome = self.send_with_login(client, request).await.and_then(|reply| match reply.status {
-            status if self.ignored.contains(status) => Ok(Outcome::Ignored),
+            _ if self.ignored.contains(&reply)? => Ok(Outcome::Ignored),
             status if self.success.contains(status) => Ok(Outcome::Accepted(reply)),
             status if self.retried.contains(status) => Err(Fault::Unavailable(format!("status {status}"), reply.retry_after())),
             _ => Ok(Outcome::Refused(reply)),

@@ -8,6 +8,7 @@ mod codes;
 #[doc(hidden)]
 pub mod delivery;
 mod endpoint;
+mod gateway;
 mod lookup;
 mod oidc;
 mod options;

@@ -91,7 +91,9 @@ pub(crate) const LOOKUP: &[OptionSpec] = &[
     OptionSpec::new("http.source.lookup.retry-codes", Text)
         .default(RETRY_CODES)
         .doc("The statuses after which a lookup is retried."),
-    OptionSpec::new(NO_ROW_CODES, Text).default("404").doc("The statuses that mean that a key has no row."),
+    OptionSpec::new(NO_ROW_CODES, Text)
+        .default("404")
+        .doc("The statuses that mean that a key has no row. Unless this is set, a gateway's 404 is retried."),
     OptionSpec::new(RETRY_STRATEGY, Choice(RETRY_STRATEGIES))
         .default("fixed-delay")
         .doc("How the shortest pause before a retry is chosen."),

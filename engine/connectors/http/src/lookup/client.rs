@@ -135,6 +135,10 @@ impl LookupClient for Client {
                 .hint("check the option 'url' and the server; raise 'lookup.max-retries' to wait longer")
                 .of_outage());
         }
+        if settings.misses.add(fetch.answers.len(), fetch.misses) {
+            let origin = &settings.endpoint.origin;
+            tracing::warn!(table = settings.name, "no lookup at {origin} has found a row so far; check the path in 'url'");
+        }
         self.rejected = fetch.rejected;
         let sent = keys.project(&self.lookup.sent).map_err(Diagnostic::internal)?;
         let compared = keys.schema_ref().fields().iter().map(|field| field.name().as_str());

@@ -38,6 +38,8 @@ pub(super) struct Fetch {
     pub(super) answers: Vec<Answer>,
     /// The keys that no request can carry.
     pub(super) rejected: Vec<Rejected>,
+    /// The number of responses whose status says that there is no row.
+    pub(super) misses: u64,
     pending: VecDeque<Call>,
     answer_bytes: usize,
     /// Rounds since the last success.
@@ -48,7 +50,16 @@ pub(super) struct Fetch {
 impl Fetch {
     pub(super) fn new(settings: &Arc<Settings>, calls: Vec<Call>, rejected: Vec<Rejected>) -> Self {
         let (settings, pending) = (settings.clone(), calls.into());
-        Self { settings, answers: Vec::new(), rejected, pending, answer_bytes: 0, failed_rounds: 0, next_round: Instant::now() }
+        Self {
+            settings,
+            answers: Vec::new(),
+            rejected,
+            misses: 0,
+            pending,
+            answer_bytes: 0,
+            failed_rounds: 0,
+            next_round: Instant::now(),
+        }
     }
 
     /// Runs until all calls are answered, or returns the reason of an outage.
@@ -111,7 +122,10 @@ impl Fetch {
         let Settings { endpoint, name, batch_keys, .. } = &*self.settings;
         let body = match outcome {
             Outcome::Accepted(reply) => reply.body,
-            Outcome::Ignored => return Ok(()),
+            Outcome::Ignored => {
+                self.misses += 1;
+                return Ok(());
+            }
             Outcome::Refused(reply) => {
                 let other = format!("; if this status means that the key has no row, add it to '{NO_ROW_CODES}'");
                 let hint = format!("correct the request or the server{}", if batch_keys.is_some() { "" } else { &other });

@@ -3,6 +3,7 @@
 mod client;
 mod decode;
 mod fetch;
+mod misses;
 mod settings;
 
 use std::sync::Arc;

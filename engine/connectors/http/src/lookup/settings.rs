@@ -11,9 +11,10 @@ use tiderace_connect::connect::{Options, TableSpec};
 use tiderace_connect::format::records::{Decoders, RecordTable};
 use tiderace_connect::format::scalar::TimestampStandard;
 
+use super::misses::Misses;
 use crate::client::PAUSE_MAX;
 use crate::codes::Codes;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Ignored};
 use crate::options::{
     self, BODY_FIELDS, BODY_TEMPLATE, CONCURRENCY_MAX, DELAY_FACTOR, FIRST_DELAY, FIXED_DELAY, IS_ASYNC, LONGEST_DELAY,
     LOOKUP_BATCH, LOOKUP_CONCURRENCY, LOOKUP_METHOD, LOOKUP_METHODS, LOOKUP_PREFIX, NO_ROW_CODES, QUERY_FIELDS, RESULT_TYPE,
@@ -36,6 +37,7 @@ pub(super) struct Settings {
     pub(super) concurrency: usize,
     pub(super) may_retry: bool,
     pub(super) backoff: Backoff,
+    pub(super) misses: Misses,
 }
 
 impl std::fmt::Debug for Settings {
@@ -64,8 +66,12 @@ impl Settings {
             return Err(options.invalid(key, format!("requires '{LOOKUP_METHOD}' = 'POST' or 'PUT'")));
         }
         let batch_keys = options::count(options, LOOKUP_BATCH, KEYS_MAX)?;
-        // The status of a batch says nothing about one key.
-        let ignored = if batch_keys.is_some() { Codes::default() } else { Codes::read(options, NO_ROW_CODES, "404")? };
+        let ignored = match batch_keys {
+            // The status of a batch says nothing about one key.
+            Some(_) => Ignored::Statuses(Codes::default()),
+            None if options.contains(NO_ROW_CODES) => Ignored::Statuses(Codes::read(options, NO_ROW_CODES, "")?),
+            None => Ignored::OwnNotFound,
+        };
         let endpoint = Endpoint::read(table, LOOKUP_PREFIX, method, ignored)?;
         let fields = |key| options.text(key).map(|text| text.split(';').map(|name| name.trim().to_owned()).collect::<Vec<_>>());
         let mut url = endpoint.url.clone();
@@ -99,6 +105,7 @@ impl Settings {
             concurrency: if is_async { options::count(options, LOOKUP_CONCURRENCY, CONCURRENCY_MAX)?.unwrap_or(8) } else { 1 },
             may_retry: options.integer("lookup.max-retries")? != Some(0),
             backoff: Backoff::read(options)?,
+            misses: Misses::default(),
         })
     }
 }

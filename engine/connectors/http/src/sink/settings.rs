@@ -12,7 +12,7 @@ use tiderace_connect::format::scalar::TimestampStandard;
 
 use crate::codes::Codes;
 use crate::delivery::Progress;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, Ignored};
 use crate::options::{
     self, BATCH_BYTES, BATCH_ROWS, BATCH_ROWS_MAX, BODY_TEMPLATE, CONCURRENCY_MAX, DROP_CODES, FENCING, FORMATS, INSERT_METHOD,
     INSERT_METHODS, MODE, MODES, RETRIES, SINK_CONCURRENCY, SINK_PREFIX, WAITS,
@@ -57,7 +57,7 @@ impl Settings {
         check_refused(options, &options::ALL)?;
         options::pass_over(options, options::LOOKUP);
         let method = options.choice(INSERT_METHOD, INSERT_METHODS)?.unwrap_or("POST");
-        let endpoint = Endpoint::read(table, SINK_PREFIX, method, Codes::read(options, DROP_CODES, "")?)?;
+        let endpoint = Endpoint::read(table, SINK_PREFIX, method, Ignored::Statuses(Codes::read(options, DROP_CODES, "")?))?;
         let (format, body) = (options::format(options, FORMATS)?, Template::read_body(options, &schema)?);
         if body.is_some() && format.spec.name != "json" {
             return Err(options.invalid(BODY_TEMPLATE, "requires 'format' = 'json'"));

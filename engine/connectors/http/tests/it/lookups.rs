@@ -113,6 +113,35 @@ fn a_failed_lookup_never_becomes_null() {
 }
 
 #[test]
+fn only_the_404_of_the_service_means_no_row() {
+    const PAGE: &str = "<html>\r\n<head><title>404 Not Found</title></head><hr><center>nginx</center></html>";
+    const HTML: (&str, &str) = ("content-type", "text/html");
+    const TEXT: (&str, &str) = ("content-type", "text/plain");
+    for (header, body, expected) in [
+        (HTML, PAGE, "1=a"),
+        (HTML, "<h1>Not Found</h1>", "1=a"),
+        (TEXT, "404 page not found\n", "1=a"),
+        (TEXT, "default backend - 404", "1=a"),
+        (("server", "istio-envoy"), "", "1=a"),
+        (("content-type", "application/json"), r#"{"message":"no Route matched with those values"}"#, "1=a"),
+        (HTML, "<!doctype html>\n<html lang=en>\n<title>404 Not Found</title>\n<h1>Not Found</h1>", "1=NULL"),
+        (HTML, "no such card", "1=NULL"),
+        (("server", "nginx"), "", "1=NULL"),
+        (("content-type", "application/json"), r#"{"error": "not found"}"#, "1=NULL"),
+    ] {
+        let server = Server::start(move |request| match request.repeats {
+            0 => ([header], reply(404, body)).into_response(),
+            _ => reply(200, json!({"v": "a"})),
+        });
+        assert_eq!(look_up(&server.url, "", 1, "").unwrap(), [expected], "{body}");
+    }
+
+    let pages = Server::start(|_| reply(404, PAGE));
+    assert_fails(look_up(&pages.url, "'lookup.max-retries' = '1',", 1, ""), "TR-3006", "gateway");
+    assert_eq!(look_up(&pages.url, "'http.source.lookup.ignored-response-codes' = '404',", 1, "").unwrap(), ["1=NULL"]);
+}
+
+#[test]
 fn only_failed_requests_are_repeated() {
     let server = Server::start(|request| match id(request) {
         id if id % 10 == 0 && request.repeats < 2 => reply(500, ""),
