@@ -1,7 +1,8 @@
 """Serves ClickHouse's HTTP interface with chdb, which has the whole engine but cannot listen: clickhouse.py HOST PORT FOLDER.
 
 Tests inject faults with files in FOLDER. A statement that contains the text of `lose-request` gets no answer and doesn't run;
-one with the text of `lose-answer` runs first. Each is noted in `lost`.
+one with the text of `lose-answer` runs first. Each is noted in `lost`. The file `profile` holds the user's default settings, as a
+query string.
 """
 
 import base64
@@ -53,7 +54,8 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def do_POST(self) -> None:
-        settings = dict(parse_qsl(urlsplit(self.path).query))
+        profile = FOLDER / "profile"
+        settings = dict(parse_qsl(profile.read_text() if profile.exists() else "") + parse_qsl(urlsplit(self.path).query))
         body = self.rfile.read(int(self.headers["Content-Length"]))
         statement, data = (settings.pop("query"), body) if "query" in settings else (body.decode(), b"")
         if self.headers["Authorization"] not in LOGINS:

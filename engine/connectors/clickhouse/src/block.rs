@@ -43,13 +43,12 @@ impl Block {
     }
 
     /// The rows that the table would change, each with the reason. Of a delete only the key matters.
-    pub(crate) fn flaws<'a>(&self, bindings: &'a [Binding]) -> Vec<(usize, &'a str)> {
+    pub(crate) fn flaws(&self, bindings: &[Binding]) -> Vec<(usize, String)> {
         let mut flaws = Vec::new();
         for (binding, column) in bindings.iter().zip(self.rows.columns()) {
             let unfit = !&binding.domain.contains(column);
-            flaws.extend(
-                unfit.set_indices().filter(|row| binding.is_key || !self.deleted.value(*row)).map(|row| (row, &*binding.flaw)),
-            );
+            let rows = unfit.set_indices().filter(|row| binding.is_key || !self.deleted.value(*row));
+            flaws.extend(rows.map(|row| (row, binding.flaw(column, row))));
         }
         flaws.sort_by_key(|(row, _)| *row);
         flaws.dedup_by_key(|(row, _)| *row);

@@ -9,6 +9,7 @@ use tiderace_connect::connect::JobRun;
 use tiderace_http::client::{Attempt, Fault, Reply, block_on};
 
 use crate::options::Settings;
+use crate::table::Table;
 
 /// Broken connections, timeouts, overload (also "too many parts"), shutdowns, and the loss of Keeper or of a quorum.
 const TRANSIENT_CODES: &[u32] = &[
@@ -54,14 +55,16 @@ impl Client {
         rows.first().and_then(|row| row["result"].as_u64()).ok_or_else(|| self.unexpected("expected a number"))
     }
 
-    /// A table with a deduplication window drops an insert whose `token` it knows.
-    pub(crate) fn insert(&self, statement: &str, data: Bytes, token: &str, partitions_max: u64) -> Attempt<()> {
-        let partitions = partitions_max.to_string();
-        self.post(
-            &[("query", statement), ("insert_deduplication_token", token), ("max_partitions_per_insert_block", &partitions)],
-            data,
-        )
-        .map(drop)
+    /// A table with a deduplication window drops an insert whose `token` it knows. `appended` is that table.
+    pub(crate) fn insert(&self, statement: &str, data: Bytes, token: &str, appended: Option<&Table>) -> Attempt<()> {
+        // Each partition takes a place in the window, so more of them would push out the insert's own first parts.
+        let partitions = appended.and_then(Table::window).map_or(0, |window| window.parts).to_string();
+        let mut parameters =
+            vec![("query", statement), ("insert_deduplication_token", token), ("max_partitions_per_insert_block", &partitions)];
+        if appended.is_some_and(|table| table.needs_deduplicate_insert) {
+            parameters.push(("deduplicate_insert", "enable"));
+        }
+        self.post(&parameters, data).map(drop)
     }
 
     fn post(&self, parameters: &[(&str, &str)], body: Bytes) -> Attempt<Vec<u8>> {

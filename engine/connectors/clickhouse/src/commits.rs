@@ -66,7 +66,12 @@ impl Commit {
 
     pub(crate) fn write(&self, client: &Client) -> Attempt<()> {
         let statement = format!("INSERT INTO {} FORMAT JSONEachRow", client.settings.qualified(TABLE));
-        client.insert(&statement, serde_json::to_vec(self).map_err(Diagnostic::internal)?.into(), &Uuid::new_v4().to_string(), 0)
+        client.insert(
+            &statement,
+            serde_json::to_vec(self).map_err(Diagnostic::internal)?.into(),
+            &Uuid::new_v4().to_string(),
+            None,
+        )
     }
 }
 

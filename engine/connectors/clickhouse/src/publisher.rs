@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::commits::{self, Commit, Position};
 use crate::options::{ON_UNKNOWN, Settings};
 use crate::table::{Binding, Mode, Table, Window};
+use crate::views;
 
 /// The sink adds to the highest version that it finds, which must leave room for that.
 const FOUND_VERSION_MAX: u64 = u64::MAX - (1 << 60);
@@ -48,7 +49,11 @@ impl Publisher {
         let client = Client::new(settings, run)?;
         let table = Table::describe(&client)?;
         if settings.key.is_empty() {
-            crate::views::check(&client)?;
+            for hazard in views::check(&client)? {
+                tracing::warn!(
+                    "{hazard}, so a retry would repeat rows there; the job stops instead if an insert is not confirmed"
+                );
+            }
         }
         let this = Self {
             client,
@@ -163,7 +168,7 @@ impl Publisher {
             // The time is read before the record, so a paused process can't get versions above its successor's later inserts.
             let table = Table::describe(client)?;
             let mut commit = self.own_commit(&table, output)?;
-            let window = if let Mode::Append(window) = &table.mode { Some(window) } else { None };
+            let window = table.window();
             let is_new = match (commit.position.cmp(&position), window) {
                 (Ordering::Greater, _) => return Ok(()),
                 (Ordering::Equal, Some(window)) if !self.should_repeat(&table, window, &commit, rows)? => return Ok(()),
@@ -180,8 +185,7 @@ impl Publisher {
                 commit.write(client)?;
             }
             let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
-            // Each partition takes a place in the window, so more of them would push out the insert's own first parts.
-            client.insert(&statement, data, &token, window.map_or(0, |window| window.parts))
+            client.insert(&statement, data, &token, window.and(Some(&table)))
         })?;
         client.settings.progress.note_sent(rows);
         Ok(())
@@ -199,19 +203,25 @@ impl Publisher {
         })
     }
 
-    /// Whether to send an append again that may be in the table. That is safe while the table would still know its token.
+    /// Whether to send an append again that may be in the table. That is safe while the table would still know its token,
+    /// and so would the tables that its views fill.
     fn should_repeat(&self, table: &Table, window: &Window, commit: &Commit, rows: u64) -> Attempt<bool> {
         let settings = &self.client.settings;
         let new_parts = window.inserted_parts(&self.client)?.abs_diff(commit.parts);
         let age_s = (table.now_ns.saturating_sub(commit.begun_ns) / 1_000_000_000).saturating_add(settings.timeout.as_secs());
-        if new_parts == 0 || new_parts <= window.parts && window.seconds.is_none_or(|seconds| age_s < seconds) {
+        if new_parts == 0 {
             return Ok(true);
         }
+
+        let obstacle = if new_parts <= window.parts && window.seconds.is_none_or(|seconds| age_s < seconds) {
+            views::check(&self.client)?.pop().map(|hazard| format!("and a retry could repeat them: {hazard}"))
+        } else {
+            Some("whose deduplication window has passed".to_owned())
+        };
+        let Some(obstacle) = obstacle else { return Ok(true) };
         settings.resends_unknown.ok_or_else(|| {
             let (checkpoint, target) = (commit.position.checkpoint(), settings.target());
-            let message = format!(
-                "{rows} rows of checkpoint {checkpoint} may or may not be in {target}, whose deduplication window has passed"
-            );
+            let message = format!("{rows} rows of checkpoint {checkpoint} may or may not be in {target}, {obstacle}");
             let hint = format!("look for them in the table, then start once with '{ON_UNKNOWN}' = 'was-sent' or 'send-again'");
             Diagnostic::new(Code::UnknownCommit, message).hint(hint).into()
         })

@@ -51,3 +51,17 @@ pub(crate) fn call(text: &str) -> (&str, Vec<&str>) {
 pub(crate) fn mentions(expression: &str, word: &str) -> bool {
     expression.contains(&name(word)) || expression.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
+
+/// Whether an expression calls a function whose result may differ in a retry.
+pub(crate) fn varies(expression: &str) -> bool {
+    const CLOCKS: [&str; 8] =
+        ["now", "now64", "nowinblock", "nowinblock64", "today", "yesterday", "utctimestamp", "utc_timestamp"];
+    const GENERATORS: [&str; 3] = ["rand", "generateuuid", "generatesnowflakeid"];
+
+    let expression = expression.to_lowercase();
+    let is_name = |c: char| c.is_alphanumeric() || c == '_';
+    let before_parentheses = expression.match_indices('(').map(|(at, _)| &expression[..at]);
+    let mut functions = before_parentheses.filter_map(|before| before.rsplit(|c| !is_name(c)).next());
+    functions.any(|name| CLOCKS.contains(&name) || GENERATORS.iter().any(|start| name.starts_with(start)))
+        || ["current_date", "current_timestamp"].iter().any(|keyword| mentions(&expression, keyword))
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use arrow::array::Array;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use serde::Deserialize;
 use tiderace_base::error::{Code, Diagnostic, Result};
@@ -21,15 +22,27 @@ struct Description {
     total_rows: Option<u64>,
     zone: String,
     now_ns: u64,
+    needs_deduplicate_insert: u8,
 }
 
 #[derive(Deserialize)]
-struct Column {
-    name: String,
+pub(crate) struct Column {
+    pub(crate) name: String,
     r#type: String,
     default_kind: String,
-    default_expression: String,
+    pub(crate) default_expression: String,
     is_in_partition_key: u8,
+}
+
+impl Column {
+    pub(crate) fn of_table(client: &Client, database: &str, table: &str) -> Attempt<Vec<Self>> {
+        client.query(format!(
+            "SELECT name, type, default_kind, default_expression, is_in_partition_key FROM system.columns \
+             WHERE database = {} AND table = {}",
+            sql::text(database),
+            sql::text(table)
+        ))
+    }
 }
 
 pub(crate) struct Table {
@@ -39,6 +52,9 @@ pub(crate) struct Table {
     /// It has no rows, and none can have expired.
     pub(crate) is_empty: bool,
     pub(crate) mode: Mode,
+    /// The server has the setting `deduplicate_insert`, which supersedes `insert_deduplicate`, and the profile doesn't fix it to a
+    /// value that works. Older servers refuse its name.
+    pub(crate) needs_deduplicate_insert: bool,
     columns: Vec<Column>,
     zone: String,
 }
@@ -63,24 +79,29 @@ pub(crate) struct Window {
 pub(crate) struct Binding {
     pub(crate) domain: Domain,
     pub(crate) is_key: bool,
-    /// The message for a value outside the domain.
-    pub(crate) flaw: String,
+    /// The start of the message for a value outside the domain.
+    flaw: String,
+}
+
+impl Binding {
+    /// Why the value in this row is outside the domain.
+    pub(crate) fn flaw(&self, column: &dyn Array, row: usize) -> String {
+        format!("{}: {}", self.flaw, self.domain.broken_rule(column, row))
+    }
 }
 
 impl Table {
     pub(crate) fn describe(client: &Client) -> Attempt<Self> {
         let settings = &*client.settings;
         let found = client.query::<Description>(format!(
-            "SELECT uuid, engine_full, sorting_key, total_rows, timezone() AS zone, toUnixTimestamp64Nano(now64(9)) AS now_ns \
-             FROM system.tables {}",
+            "SELECT uuid, engine_full, sorting_key, total_rows, timezone() AS zone, toUnixTimestamp64Nano(now64(9)) AS now_ns, \
+             (SELECT count() FROM system.settings WHERE name = 'deduplicate_insert' AND (value = 'disable' OR readonly = 0)) \
+             AS needs_deduplicate_insert FROM system.tables {}",
             filter(settings, "name")
         ))?;
         let missing = || unfit(settings, "does not exist", "create it, or grant the user INSERT and SELECT on it");
         let found = found.into_iter().next().ok_or_else(missing)?;
-        let columns = client.query(format!(
-            "SELECT name, type, default_kind, default_expression, is_in_partition_key FROM system.columns {}",
-            filter(settings, "table")
-        ))?;
+        let columns = Column::of_table(client, &settings.database, &settings.table)?;
         let words = sql::split(&found.engine_full, ' ');
         let (engine, arguments) = sql::call(words.first().unwrap_or(&"View"));
         if !engine.ends_with("MergeTree") {
@@ -107,9 +128,18 @@ impl Table {
             now_ns: found.now_ns,
             is_empty: found.total_rows == Some(0) && !may_expire,
             mode,
+            needs_deduplicate_insert: found.needs_deduplicate_insert != 0,
             columns,
             zone: found.zone,
         })
+    }
+
+    /// `None` for upserts.
+    pub(crate) fn window(&self) -> Option<&Window> {
+        match &self.mode {
+            Mode::Append(window) => Some(window),
+            Mode::Upsert { .. } => None,
+        }
     }
 
     /// Fails unless the table has these columns, with types that fit.
@@ -240,31 +270,29 @@ fn check_ttl(settings: &Settings, words: &[&str], columns: &[Column], deleted: &
 
 /// A repeated insert is recognized only if its rows go to the same partitions.
 fn check_partitions(settings: &Settings, columns: &[Column]) -> Result<()> {
-    const VARYING: &[&str] = &[
-        "now",
-        "now64",
-        "nowInBlock",
-        "today",
-        "yesterday",
-        "current_date",
-        "current_timestamp",
-        "rand",
-        "rand64",
-        "generateUUIDv4",
-        "generateUUIDv7",
-    ];
-    let filled = columns.iter().filter(|column| settings.schema.index_of(&column.name).is_err());
-    let (mut read, mut others): (Vec<_>, Vec<_>) = filled.partition(|column| column.is_in_partition_key != 0);
-    while let Some(Column { name, default_expression, .. }) = read.pop() {
-        if VARYING.iter().any(|function| sql::mentions(&default_expression.to_lowercase(), &function.to_lowercase())) {
-            let why = format!(
-                "is partitioned by '{name}', whose default {default_expression} could differ in a retry and so repeat rows"
-            );
-            return Err(unfit(settings, &why, "add that column to the sink, and compute it in the query"));
+    let is_written = |column: &Column| settings.schema.index_of(&column.name).is_ok();
+    let inputs = partition_inputs(columns, &is_written);
+    let Some(Column { name, default_expression, .. }) =
+        inputs.into_iter().find(|column| !is_written(column) && sql::varies(&column.default_expression))
+    else {
+        return Ok(());
+    };
+    let why =
+        format!("is partitioned by '{name}', whose default {default_expression} could differ in a retry and so repeat rows");
+    Err(unfit(settings, &why, "add that column to the sink, and compute it in the query"))
+}
+
+/// The columns that decide a row's partition: those of the partition key, and those that their defaults read.
+pub(crate) fn partition_inputs<'a>(columns: &'a [Column], is_written: &dyn Fn(&Column) -> bool) -> Vec<&'a Column> {
+    let (mut pending, mut others): (Vec<_>, Vec<_>) = columns.iter().partition(|column| column.is_in_partition_key != 0);
+    let mut inputs = Vec::new();
+    while let Some(column) = pending.pop() {
+        if !is_written(column) {
+            pending.extend(others.extract_if(.., |other| sql::mentions(&column.default_expression, &other.name)));
         }
-        read.extend(others.extract_if(.., |other| sql::mentions(default_expression, &other.name)));
+        inputs.push(column);
     }
-    Ok(())
+    inputs
 }
 
 /// Selects the target's rows in a system table.

@@ -176,6 +176,39 @@ impl Domain {
         }
     }
 
+    /// Why it doesn't contain the value in this row.
+    pub(crate) fn broken_rule(&self, array: &dyn Array, row: usize) -> String {
+        let first_broken = |domain: &Self, values: &dyn Array| {
+            let unfit = domain.contains(values).iter().position(|fits| !fits);
+            unfit.map(|at| domain.broken_rule(values, at))
+        };
+        let rule = match &self.values {
+            _ if array.is_null(row) => Some("NULL needs a Nullable type".to_owned()),
+            Values::All => None,
+            Values::Numbers(range, step) => {
+                let time = array.as_primitive_opt::<TimestampMicrosecondType>().map(|times| i128::from(times.value(row)));
+                Some(match time {
+                    Some(time) if range.contains(&time) => {
+                        format!("a time may have at most {} fractional digits", 6 - step.ilog10())
+                    }
+                    _ => "it is out of range".to_owned(),
+                })
+            }
+            Values::OfLength(length) => Some(format!("it must have exactly {length} bytes")),
+            Values::Names(_) => Some("it must be one of the enum's names".to_owned()),
+            Values::Uuids => Some("a UUID must be in lowercase, with hyphens".to_owned()),
+            Values::Elements(domain) => match array.as_list_opt::<i32>() {
+                Some(list) => first_broken(domain, &list.value(row)),
+                None => first_broken(domain, &array.as_map().value(row)),
+            },
+            Values::Fields(domains) => {
+                let mut fields = domains.iter().zip(array.as_struct().columns());
+                fields.find_map(|(domain, field)| first_broken(domain, &field.slice(row, 1)))
+            }
+        };
+        rule.unwrap_or_default()
+    }
+
     /// One value that the server accepts, for the columns of a deleted row.
     pub(crate) fn filler(&self, data_type: &DataType) -> ArrayRef {
         match &self.values {
@@ -204,4 +237,33 @@ fn numbers<T: ArrowPrimitiveType<Native: Into<i128>>>(
         return BooleanBuffer::new_set(values.len());
     }
     BooleanBuffer::collect_bool(values.len(), |row| fits(values[row].into(), step))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Int32Array, ListArray, TimestampMicrosecondArray};
+    use arrow::datatypes::Int32Type;
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_value_names_the_rule_that_it_breaks() {
+        let time = |us: i64| Arc::new(TimestampMicrosecondArray::from(vec![0, us])) as ArrayRef;
+        let text = |fit: &str, unfit: &str| Arc::new(StringArray::from(vec![fit, unfit])) as ArrayRef;
+        let lists = ListArray::from_iter_primitive::<Int32Type, _, _>([Some(vec![Some(1)]), Some(vec![Some(1), Some(256)])]);
+        for (values, to, rule) in [
+            (time(1), "DateTime64(3)", "at most 3 fractional digits"),
+            (time(1000), "DateTime", "at most 0 fractional digits"),
+            (time(-1_000_000), "DateTime", "out of range"),
+            (Arc::new(Int32Array::from(vec![Some(1), None])), "Int32", "Nullable"),
+            (text("ab", "a"), "FixedString(2)", "exactly 2 bytes"),
+            (text("a", "b"), "Enum8('a' = 1)", "enum's names"),
+            (text(&Uuid::nil().to_string(), "0"), "UUID", "lowercase"),
+            (Arc::new(lists), "Array(UInt8)", "out of range"),
+        ] {
+            let domain = Domain::new(values.data_type(), to, "UTC").expect("the types fit");
+            assert_eq!(Vec::from_iter(&domain.contains(&values)), [true, false], "{to}");
+            assert!(domain.broken_rule(&values, 1).contains(rule), "{to}: {}", domain.broken_rule(&values, 1));
+        }
+    }
 }

@@ -54,7 +54,7 @@ impl Writer {
         let mut is_kept = vec![true; block.rows.num_rows()];
         for (row, flaw) in flaws {
             is_kept[row] = false;
-            self.rejected.push(self.rejection(&block, row, Code::FieldRange, flaw));
+            self.rejected.push(self.rejection(&block, row, Code::FieldRange, &flaw));
         }
         let deleted =
             block.deleted.iter().zip(&is_kept).filter_map(|(is_deleted, is_kept)| is_kept.then_some(is_deleted)).collect();

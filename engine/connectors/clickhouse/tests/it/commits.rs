@@ -30,6 +30,7 @@ fn crash_while_losing(server: &ClickHouse, sql: &str, (part, statement): (&str, 
 fn equal_rows_are_appended_once_whatever_is_lost() {
     let (server, mut expected) = (ClickHouse::start(), 0);
     server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
+    std::fs::write(server.home.path().join("clickhouse/profile"), "deduplicate_insert=disable&insert_deduplicate=0").unwrap();
     for fault in [("request", RECORD), ("answer", RECORD), ("request", ROWS), ("answer", ROWS)] {
         crash_while_losing(&server, &appends(&server, "'sink.batch-size' = '2',"), fault, &[(1, 1); 5]);
         if fault == ("answer", ROWS) {
@@ -42,6 +43,37 @@ fn equal_rows_are_appended_once_whatever_is_lost() {
     }
     hand_over_a_row("clickhouse", &[("url", &server.url), ("database-name", "test"), ("table-name", "o")]);
     assert_eq!(server.sql("SELECT count() FROM test.o WHERE k = 7"), "1");
+}
+
+#[test]
+fn an_insert_is_not_repeated_if_a_view_would_get_it_twice() {
+    let server = ClickHouse::start();
+    let resume = |options, rows: &[_]| resume_with(&appends(&server, options), server.home.path(), rows);
+    let by = |key: &str| APPENDS.replace("ORDER BY", &format!("PARTITION BY {key} ORDER BY"));
+    let fill = |definition: &str, values: &str| {
+        server.sql(&format!(
+            "DROP VIEW IF EXISTS test.filler; CREATE OR REPLACE TABLE test.filled (k Int32, {definition};
+             CREATE MATERIALIZED VIEW test.filler TO test.filled AS SELECT {values} FROM test.o"
+        ))
+    };
+    server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
+    for (definition, values, why) in [
+        ("t DateTime) ENGINE = Memory".to_owned(), "k", "engine Memory"),
+        (format!("t DateTime DEFAULT now()) {}", by("t")), "k", "partitioned by 't'"),
+        (format!("t DateTime, d Date DEFAULT t) {}", by("d")), "k, now() AS t", "partitioned by 't'"),
+    ] {
+        fill(&definition, values);
+        server.lose("answer", ROWS);
+        assert_fails(resume("", &[(1, 1)]), "TR-3204", why);
+        server.lose("answer", "");
+        resume("'sink.on-unknown-commit' = 'was-sent',", &[]).unwrap();
+        assert_eq!(server.sql("SELECT count() FROM test.filled"), "1", "{definition}");
+    }
+
+    fill(&format!("t DateTime DEFAULT now(), seen DateTime) {}", by("t")), "k, toDateTime(v) AS t, now() AS seen");
+    crash_while_losing(&server, &appends(&server, ""), ("answer", ROWS), &[(1, 1)]);
+    resume("", &[]).unwrap();
+    assert_eq!(server.sql("SELECT count() FROM test.filled; SELECT count() FROM test.o"), "1\n4");
 }
 
 #[test]
