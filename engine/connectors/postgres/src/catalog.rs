@@ -54,7 +54,7 @@ pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attri
             is_generated: !generated.is_empty(),
             key_index: place.parse().ok(),
             number: number.parse().ok(),
-            form: TextForm { is_padded: padded == "t", delimiter: parsed(&delimiter)? },
+            form: TextForm { is_padded: padded == "t", delimiter: parsed(&delimiter)?, checks_bounds: true },
         })
     };
     rows.into_iter().map(attribute).collect()

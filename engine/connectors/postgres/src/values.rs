@@ -36,11 +36,14 @@ pub struct TextForm {
     pub is_padded: bool,
     /// Separates the elements of arrays.
     pub delimiter: char,
+    /// An array that doesn't start at index 1 is rejected. The state of older checkpoints has such arrays, moved to 1.
+    #[serde(default)]
+    pub checks_bounds: bool,
 }
 
 impl Default for TextForm {
     fn default() -> Self {
-        Self { is_padded: false, delimiter: ',' }
+        Self { is_padded: false, delimiter: ',', checks_bounds: false }
     }
 }
 
@@ -63,8 +66,17 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         // As `bit(1)` is printed.
         Kind::Bool(_) if matches!(text, "0" | "1") => column.append_text(if text == "1" { "true" } else { "false" }, rules),
         Kind::Bytes(_) => column.append_text(text, TextRules { raw_bytes: !text.starts_with(r"\x"), ..rules }),
+        // The array is prefixed with its bounds if they don't start at 1.
+        Kind::List { .. } if form.checks_bounds && text.starts_with('[') => {
+            column.append_filler();
+            let message = format!(
+                "field '{}': an ARRAY starts at index 1, but this one doesn't: declare the column STRING, or in a copied \
+                 database list it in 'columns.as-text'",
+                column.field.name()
+            );
+            flaw(Code::FieldRange, message)
+        }
         Kind::List { .. } => {
-            // The array is prefixed with its bounds if they don't start at 1.
             let mut rest = text.strip_prefix('[').and_then(|rest| rest.split_once('=')).map_or(text, |(_, rest)| rest);
             array(column, &mut rest, form).unwrap_or_else(|| column.misfit(Misfit::Type, text))
         }
@@ -214,6 +226,20 @@ mod tests {
             assert!(message.contains(&format!("'{text}'")) && message.ends_with("declare the column STRING"), "{message}");
             assert!(read(&DataType::Utf8View).is_ok());
         }
+    }
+
+    #[test]
+    fn an_array_with_another_lower_bound_is_rejected_unless_the_checkpoint_has_such_arrays() {
+        let stored: TextForm = serde_json::from_str(r#"{"is_padded": false, "delimiter": ","}"#).expect("a stored form");
+        let new = TextForm { checks_bounds: true, ..stored };
+        let field = Field::new("a", DataType::new_list(DataType::Int32, true), true);
+        let mut column = Column::new(&field.into()).expect("a supported type");
+
+        let rejected = append(&mut column, Some("[0:1]={7,8}"), new).expect_err("its indexes would change");
+        assert!(rejected.message.contains("starts at index 1"), "{}", rejected.message);
+        assert!(append(&mut column, Some("{7,8}"), new).is_ok());
+        assert!(append(&mut column, Some("[0:1]={7,8}"), stored).is_ok());
+        assert_eq!(column.len(), 3);
     }
 
     #[test]
