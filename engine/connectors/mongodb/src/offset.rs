@@ -20,6 +20,8 @@ pub struct Offset {
     pub token: Option<RawDocumentBuf>,
     pub is_in_transaction: bool,
     pub id_types: IdTypes,
+    /// The time of the last change that was read. A server that lacks it has gone back.
+    pub last_change: Option<Timestamp>,
 }
 
 /// How far the snapshot has come.
@@ -40,6 +42,7 @@ impl Default for Offset {
             token: None,
             is_in_transaction: false,
             id_types: IdTypes::default(),
+            last_change: None,
         }
     }
 }
@@ -62,6 +65,7 @@ impl Offset {
             "token": self.token.as_ref().map(|token| base64(token.as_bytes())),
             "in_transaction": self.is_in_transaction,
             "id_types": self.id_types.0,
+            "last_change": self.last_change.map(|change| [change.time, change.increment]),
         });
         (ENTRY, stored)
     }
@@ -74,6 +78,7 @@ impl Offset {
     fn parse(stored: &Value) -> Option<Self> {
         let document = |text: &Value| RawDocumentBuf::from_bytes(parse_base64(text.as_str()?)?).ok();
         let (time, increment) = serde_json::from_value(stored["time"].clone()).ok()?;
+        let last_change: Option<(u32, u32)> = serde_json::from_value(stored["last_change"].clone()).ok()?;
         Some(Self {
             collection: serde_json::from_value(stored["collection"].clone()).ok()?,
             progress: match &stored["snapshot"] {
@@ -85,6 +90,7 @@ impl Offset {
             token: if stored["token"].is_null() { None } else { Some(document(&stored["token"])?) },
             is_in_transaction: stored["in_transaction"].as_bool()?,
             id_types: IdTypes(serde_json::from_value(stored["id_types"].clone()).ok()?),
+            last_change: last_change.map(|(time, increment)| Timestamp { time, increment }),
         })
     }
 }

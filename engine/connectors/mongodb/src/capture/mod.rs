@@ -82,6 +82,10 @@ fn read_with_retries(settings: &Settings, monitor: &Arc<Monitor>, output: &mut O
 
 fn read(collection: &Collection<'_>, output: &mut Output<'_>) -> Attempt<()> {
     output.offset.collection = Some(collection.uuid.clone());
+    if let Some(time) = output.offset.last_change {
+        stream::check_not_restored(collection, time)?;
+    }
+
     let start = collection.settings.start;
     if output.offset.progress != Progress::Complete {
         match start {

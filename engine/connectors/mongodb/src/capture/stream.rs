@@ -3,12 +3,14 @@
 use mongodb::bson::raw::cstr;
 use mongodb::bson::{RawArray, RawArrayBuf, RawDocument, RawDocumentBuf, Timestamp, rawdoc};
 use mongodb::raw_batch_cursor::RawBatchCursor;
+use tiderace_base::error::{Code, Diagnostic};
 
 use super::collection::Collection;
 use super::event::{self, Event, Fragments};
 use super::output::Output;
-use crate::client::{Attempt, Fault};
+use crate::client::{Attempt, Fault, START_OVER};
 use crate::offset::{Offset, Progress};
+use crate::options::Settings;
 
 /// Reads the changes of the documents that the snapshot has passed: up to and including the time `until`, or forever.
 pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Option<Timestamp>) -> Attempt<()> {
@@ -31,6 +33,7 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
             }
             event.apply(settings, &mut output.rows)?;
             (output.offset.time, output.offset.is_in_transaction) = (event.time, event.is_in_transaction);
+            output.offset.last_change = Some(event.time);
             set_token(&mut output.offset, event.token)?;
         }
         if events.is_empty() && fragments.is_empty() {
@@ -45,6 +48,42 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
         }
         if !output.offset.is_in_transaction || output.is_full() {
             output.deliver_unless_idle(settings.heartbeat)?;
+        }
+    }
+}
+
+/// Fails if the server has lost the change that the job has read at `time`. It would accept the token of an idle stream, which
+/// is only a time.
+pub fn check_not_restored(collection: &Collection<'_>, time: Timestamp) -> Attempt<()> {
+    match has_change_at(collection, time) {
+        // An oplog that begins later can't tell.
+        Ok(true) | Err(Fault::OplogLost) => Ok(()),
+        Ok(false) => {
+            let Settings { server, namespace, .. } = collection.settings;
+            let message =
+                format!("{server} lacks a change of '{namespace}' that the job has read: it was restored from a backup");
+            Err(Diagnostic::new(Code::ChangesGone, message).hint(START_OVER).into())
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
+fn has_change_at(collection: &Collection<'_>, time: Timestamp) -> Attempt<bool> {
+    let settings = collection.settings;
+    let command = rawdoc! {
+        "aggregate": settings.namespace.coll.as_str(),
+        "pipeline": [{ "$changeStream": { "startAtOperationTime": time } }, { "$project": { "clusterTime": 1 } }],
+        "cursor": { "batchSize": 1 },
+        "readConcern": { "level": "majority" },
+    };
+    let mut cursor = collection.connection.tail(command, 1, settings.poll_wait)?;
+    loop {
+        let batch = collection.connection.next_batch(&mut cursor, settings.poll_wait)?;
+        if let Some(event) = documents(batch.doc_slices()?).next() {
+            return Ok(event?.get_timestamp("clusterTime")? == time);
+        }
+        if time_of(batch.as_raw_document().get_document("cursor")?.get_document("postBatchResumeToken")?)? > time {
+            return Ok(false);
         }
     }
 }

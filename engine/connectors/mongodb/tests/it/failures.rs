@@ -1,5 +1,7 @@
 //! Outages, and changes that cannot be followed.
 
+use std::process::Command;
+
 use mongodb::bson::{Document, doc};
 
 use crate::job::{COLUMNS, assert_fails, await_failure, await_status, await_totals, crash, query, totals, until};
@@ -54,6 +56,40 @@ fn the_oplog_outruns_a_stopped_job_but_not_an_idle_one() {
     assert_fails(job("stopped"), "TR-3272", "oplog");
     let early = server.options("orders", false) + ", 'scan.startup.mode' = 'timestamp', 'scan.startup.timestamp-millis' = '1000'";
     assert_fails(query(COLUMNS, &early, "SELECT v FROM t"), "TR-3272", "oplog");
+}
+
+#[test]
+fn a_server_that_was_restored_stops_an_idle_job() {
+    let Some(server) = Server::start() else { return };
+    let orders = server.create("orders", false);
+    let in_home = |command: &str| {
+        assert!(Command::new("sh").args(["-c", command]).current_dir(server.home.path()).status().unwrap().success());
+    };
+    let start = || {
+        server.script("start");
+        until(|| server.collection("other").insert_one(doc! {}).run(), Result::is_ok);
+    };
+    server.script("stop");
+    in_home("cp -a mongodb/data backup");
+    start();
+
+    let job = || totals(&server.options("orders", false), &server.home.path().join("state"));
+    let running = job().start().unwrap();
+    await_totals(&running, &orders);
+    await_totals(&running, &orders);
+    // The job's position moves on to a time without a change of its collection.
+    server.collection("other").insert_one(doc! {}).run().unwrap();
+    let polls =
+        || server.run("admin", doc! { "serverStatus": 1 }).get_document("opcounters").unwrap().get_i64("getmore").unwrap();
+    let before = polls();
+    until(polls, |polls| *polls >= before + 3);
+    running.checkpoint().unwrap();
+    crash(running);
+
+    server.script("kill");
+    in_home("rm -r mongodb/data && mv backup mongodb/data");
+    start();
+    assert_fails(job(), "TR-3272", "restored from a backup");
 }
 
 #[test]
