@@ -10,7 +10,7 @@ use crate::gtid::GtidSet;
 use crate::offset::Key;
 use crate::options::{ALLOW_CASCADES, Settings, Start};
 use crate::rows::{Form, Row};
-use crate::statements::has_cascading_key;
+use crate::statements::{PartitionLists, has_cascading_key};
 
 /// A server that lacks one of these variables has it under its other name.
 const REQUIRED: [(&str, &str); 7] = [
@@ -139,6 +139,7 @@ pub struct Description {
     columns: Vec<Column>,
     pub forms: Arc<[Form]>,
     key: Vec<usize>,
+    pub lists: PartitionLists,
 }
 
 impl Description {
@@ -162,13 +163,19 @@ impl Description {
             Diagnostic::new(code, format!("table {table} {why}")).hint(hint).into()
         };
         let of_table = format!("table_schema = {} AND table_name = {}", literal(&settings.database), literal(&settings.table));
-        match connection.rows(&format!("SELECT engine FROM information_schema.tables WHERE {of_table}"))?.pop() {
+        let mut found =
+            connection.rows(&format!("SELECT engine, create_options FROM information_schema.tables WHERE {of_table}"))?;
+        let lists = match found.pop() {
             None => return Err(missing("does not exist")),
-            Some([engine]) if engine != "InnoDB" => {
+            Some([engine, _]) if engine != "InnoDB" => {
                 return Err(refuse("is a view, or has another engine than InnoDB", "read a table that has transactions"));
             }
-            Some(_) => {}
-        }
+            Some([_, options]) if options.contains("partitioned") => PartitionLists::new(&connection.rows(&format!(
+                "SELECT partition_name, partition_description FROM information_schema.partitions \
+                 WHERE {of_table} AND partition_method LIKE 'LIST%'"
+            ))?),
+            Some(_) => PartitionLists::default(),
+        };
         if settings.start != Start::Snapshot && !settings.allows_cascades && variables.get("innodb_native_foreign_keys") != "OFF"
         {
             let [_, definition] = connection.row(&format!("SHOW CREATE TABLE {}", quoted_name(settings)))?;
@@ -202,7 +209,7 @@ impl Description {
             let why = format!("has the column '{}' in the unsupported character set {}", column.name, column.charset);
             column.form().ok_or_else(|| refuse(&why, "convert the column to utf8mb4, or don't read it"))
         };
-        Ok(Self { forms: columns.iter().map(form).collect::<Attempt<_>>()?, columns, key })
+        Ok(Self { forms: columns.iter().map(form).collect::<Attempt<_>>()?, columns, key, lists })
     }
 
     /// The columns of a [`Row`].

@@ -8,7 +8,7 @@ use uuid::Uuid;
 /// The server on which a transaction was first committed, and its tag, which is usually empty.
 type Origin = (Uuid, String);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Gtid {
     pub origin: Origin,
     pub number: u64,
@@ -56,6 +56,22 @@ impl GtidSet {
         let end = ranges.partition_point(|range| range.0 <= last.saturating_add(1));
         let merged = ranges[start..end].iter().fold((first, last), |all, range| (all.0.min(range.0), all.1.max(range.1)));
         ranges.splice(start..end, [merged]);
+    }
+
+    pub fn remove(&mut self, gtid: &Gtid) {
+        let ranges = self.0.remove(&gtid.origin).unwrap_or_default();
+        for (first, last) in ranges {
+            let before = (first, last.min(gtid.number.saturating_sub(1)));
+            let after = (first.max(gtid.number.saturating_add(1)), last);
+            for range in [before, after].into_iter().filter(|(first, last)| first <= last) {
+                self.add(&gtid.origin, range);
+            }
+        }
+    }
+
+    /// The highest of each origin.
+    pub fn highest(&self) -> impl Iterator<Item = Gtid> {
+        self.0.iter().filter_map(|(origin, ranges)| Some(Gtid { origin: origin.clone(), number: ranges.last()?.1 }))
     }
 
     fn has(&self, origin: &Origin, (first, last): (u64, u64)) -> bool {
@@ -117,6 +133,9 @@ mod tests {
                 model.push(number);
                 assert!((0..102).all(|number| set.contains(&gtid(number)) == model.contains(&number)), "{set}");
                 assert!(set.includes(&before) && !before.includes(&set));
+                let mut undone = set.clone();
+                undone.remove(&gtid(number));
+                assert_eq!(undone, before);
                 assert_eq!(GtidSet::parse(&set.to_string()).as_ref(), Some(&set));
             }
             assert!(set.to_string().ends_with(":1-100"));

@@ -8,6 +8,7 @@
 mod binlog;
 mod capture;
 mod catalog;
+mod charset;
 mod client;
 mod describe;
 mod gtid;

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Position;
 
-use crate::gtid::GtidSet;
+use crate::gtid::{Gtid, GtidSet};
+use crate::statements::{Altered, PartitionLists};
 
 const LOG: u64 = 0;
 const TABLE: u64 = 1;
@@ -21,6 +22,16 @@ pub struct LogOffset {
     pub gtids: GtidSet,
     /// The XA transactions that were prepared without a change to these tables, and have not ended.
     pub prepared: BTreeSet<String>,
+    /// The last transaction that was read, perhaps in part. Older checkpoints have none.
+    #[serde(default)]
+    pub last: Option<Commit>,
+}
+
+/// Identifies a transaction even on a server that was restored, and has given its GTID to another.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Commit {
+    pub gtid: Gtid,
+    pub committed_us: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -32,6 +43,12 @@ pub struct TableOffset {
     pub types: BTreeMap<String, String>,
     /// For a transaction that was read in part, the number of this table's old and new rows in that part.
     pub partial: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "PartitionLists::is_empty")]
+    pub lists: PartitionLists,
+    /// Older checkpoints have text that was decoded by the web's tables. An old row must equal the row that it retracts, so they
+    /// keep to those until the next snapshot.
+    #[serde(default)]
+    pub has_server_charsets: bool,
 }
 
 /// A primary key, as SQL literals.
@@ -59,6 +76,18 @@ impl<'de> Deserialize<'de> for GtidSet {
     }
 }
 
+impl Serialize for Gtid {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Gtid {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        GtidSet::deserialize(deserializer)?.highest().next().ok_or_else(|| D::Error::custom("invalid GTID"))
+    }
+}
+
 impl LogOffset {
     pub fn read(position: &Position) -> Result<Option<Self>> {
         read(position, LOG)
@@ -76,6 +105,13 @@ impl TableOffset {
 
     pub fn entry(&self) -> (u64, Value) {
         (TABLE, json!(self))
+    }
+
+    pub fn alter(&mut self, altered: Altered) {
+        self.types.extend(altered.types);
+        if let Some(lists) = altered.lists {
+            self.lists = lists;
+        }
     }
 
     pub fn is_complete(&self) -> bool {

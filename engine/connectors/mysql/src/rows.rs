@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use arrow::array::timezone::Tz;
 use chrono::{DateTime, Offset, TimeZone};
-use encoding_rs::Encoding;
 use serde_json::{Map, Value};
 use tiderace_base::batch::Weights;
 use tiderace_base::error::{Code, Result};
@@ -18,6 +17,7 @@ use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, TextRule
 use tiderace_connect::format::rejected;
 use tiderace_connect::format::scalar::{as_text, parse_timestamp};
 
+use crate::charset::Charset;
 use crate::options::{Origin, Settings};
 
 /// The split of all rows.
@@ -39,24 +39,20 @@ pub enum Form {
     /// A big-endian number.
     Bits,
     Bytes,
-    Text(&'static Encoding),
+    Text(Charset),
 }
 
 impl Form {
-    pub const UTF8: Self = Self::Text(&encoding_rs::UTF_8_INIT);
+    pub const UTF8: Self = Self::Text(Charset::UTF8);
 
     /// `None` if the character set is not supported.
     pub fn of_charset(name: &str) -> Option<Self> {
-        let label = match name {
-            "binary" | "" => return Some(Self::Bytes),
-            "utf8mb4" | "utf8mb3" | "utf8" | "ascii" => "utf-8",
-            "latin1" | "latin2" | "cp1250" | "cp1251" | "cp1256" | "cp1257" | "gbk" | "gb2312" | "gb18030" | "big5" => name,
-            "cp932" | "sjis" => "shift_jis",
-            "euckr" => "euc-kr",
-            "koi8r" => "koi8-r",
-            _ => return None,
-        };
-        Encoding::for_label(label.as_bytes()).map(Self::Text)
+        if matches!(name, "binary" | "") { Some(Self::Bytes) } else { Charset::named(name).map(Self::Text) }
+    }
+
+    /// See [`crate::offset::TableOffset::has_server_charsets`].
+    pub fn as_on_the_web(self) -> Self {
+        if let Self::Text(charset) = self { Self::Text(charset.as_on_the_web()) } else { self }
     }
 }
 
@@ -92,19 +88,30 @@ pub struct Batches {
     rejected: Vec<Rejected>,
     bytes: usize,
     full: Vec<SourceBatch>,
+    /// See [`crate::offset::TableOffset::has_server_charsets`].
+    pub has_server_charsets: bool,
 }
 
 impl Batches {
     pub fn new(settings: &Arc<Settings>) -> Result<Self> {
         let (weights, rejected, bytes, full) = Default::default();
-        Ok(Self { fields: FieldSet::new(&settings.schema)?, settings: settings.clone(), weights, rejected, bytes, full })
+        Ok(Self {
+            fields: FieldSet::new(&settings.schema)?,
+            settings: settings.clone(),
+            weights,
+            rejected,
+            bytes,
+            full,
+            has_server_charsets: true,
+        })
     }
 
     /// Old and new rows are checked alike, so a row that was rejected is never retracted.
     pub fn push(&mut self, row: &Row, forms: &[Form], weight: i64, time_us: i64) -> Result<()> {
         let (settings, count) = (&self.settings, self.fields.rows());
+        let form = |at: usize| if self.has_server_charsets { forms[at] } else { forms[at].as_on_the_web() };
         let appended = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| match *origin {
-            Origin::Cell(at) => append(column, row.cell(at), forms[at], settings.zone),
+            Origin::Cell(at) => append(column, row.cell(at), form(at), settings.zone),
             Origin::Database => column.append_text(&settings.database, TextRules::default()),
             Origin::Table => column.append_text(&settings.table, TextRules::default()),
             Origin::Time => {
@@ -158,7 +165,7 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
             return Ok(());
         }
         (Form::Bits, _) => Some(bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).to_string().into()),
-        (Form::Text(encoding), _) if form != Form::UTF8 => encoding.decode_without_bom_handling_and_without_replacement(bytes),
+        (Form::Text(charset), _) if form != Form::UTF8 => charset.decode(bytes),
         _ => as_text(bytes).map(Cow::from),
     };
     let Some(text) = text else {

@@ -11,6 +11,10 @@ use crate::options::Settings;
 
 const HEADER_BYTES: usize = 19;
 const CHECKSUM_BYTES: usize = 4;
+const LOGICAL_CLOCK_BYTES: usize = 17;
+/// In the event of a tagged GTID. The second is left out if it equals the first.
+const IMMEDIATE_TIME_FIELD: u64 = 6;
+const ORIGINAL_TIME_FIELD: u64 = 7;
 const ROTATE: u8 = 4;
 const FORMAT_DESCRIPTION: u8 = 15;
 const DUMP_COMMAND: u8 = 0x1E;
@@ -56,9 +60,29 @@ pub fn request(connection: &mut Connection, server: &Server, own_id: Option<u32>
     connection.command(DUMP_COMMAND, &[&flags[..], &id.to_le_bytes(), &no_file, &start, &length, &gtids].concat())
 }
 
+/// Reads all transactions but `gtids`, up to the log's present end or until `each` has a result. The connection is then spent.
+pub fn scan<T>(
+    mut connection: Connection,
+    server: &Server,
+    gtids: &GtidSet,
+    mut each: impl FnMut(Event<'_>) -> Option<T>,
+) -> Attempt<Option<T>> {
+    let end = end_of_log(&mut connection, std::iter::empty())?;
+    request(&mut connection, server, None, gtids)?;
+
+    let mut events = Events::default();
+    while events.position < end {
+        let packet = connection.next_row()?.ok_or_else(|| Fault::Unavailable("it has stopped sending its log".to_owned()))?;
+        if let Some(result) = each(events.parse(packet)?) {
+            return Ok(Some(result));
+        }
+    }
+    Ok(None)
+}
+
 pub enum Event<'a> {
-    /// A transaction begins.
-    Gtid(Gtid),
+    /// A transaction begins. The time of its first commit, in microseconds, is the same on all replicas; 0 if it is unknown.
+    Gtid(Gtid, u64),
     Query {
         database: &'a [u8],
         sql: &'a [u8],
@@ -153,18 +177,26 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
         26 => Event::Incident,
         33 => {
             let (_flags, uuid) = (body.byte()?, Uuid::from_slice(body.take(16)?).ok()?);
-            Event::Gtid(Gtid { origin: (uuid, String::new()), number: body.little(8)? })
+            let gtid = Gtid { origin: (uuid, String::new()), number: body.little(8)? };
+            Event::Gtid(gtid, parse_commit_time(body).unwrap_or(0))
         }
         38 if body.byte()? == 1 => Event::Commit,
         38 => Event::Prepare,
         40 => Event::Compressed(body.0),
-        42 => Event::Gtid(parse_tagged(body)?),
+        42 => parse_tagged(body)?,
         _ => Event::Other,
     })
 }
 
+/// The time on this server follows the logical clock. Its highest bit says that the original time follows, as it differs.
+fn parse_commit_time(mut body: Cursor<'_>) -> Option<u64> {
+    body.take(LOGICAL_CLOCK_BYTES)?;
+    let immediate = body.little(7)?;
+    if immediate >> 55 == 0 { Some(immediate) } else { body.little(7) }
+}
+
 /// Each field follows its number. A number has as many further bytes as its first has trailing ones.
-fn parse_tagged(mut body: Cursor<'_>) -> Option<Gtid> {
+fn parse_tagged(mut body: Cursor<'_>) -> Option<Event<'static>> {
     let number = |body: &mut Cursor<'_>| match body.0.first()?.trailing_ones() as usize {
         8 => body.byte().and_then(|_| body.little(8)),
         more => Some(body.little(more + 1)? >> (more + 1)),
@@ -174,7 +206,15 @@ fn parse_tagged(mut body: Cursor<'_>) -> Option<Gtid> {
     let uuid = (0..16).try_fold(0, |uuid: u128, _| Some(uuid << 8 | u128::from(number(&mut body)?)))?;
     let (_, signed, _, tag_bytes) = (number(&mut body)?, number(&mut body)?, number(&mut body)?, number(&mut body)?);
     let tag = String::from_utf8(body.take(tag_bytes as usize)?.to_vec()).ok()?;
-    Some(Gtid { origin: (Uuid::from_u128(uuid), tag), number: signed >> 1 })
+
+    let mut committed_us = 0;
+    while let Some(field @ ..=ORIGINAL_TIME_FIELD) = number(&mut body) {
+        let value = number(&mut body)?;
+        if field >= IMMEDIATE_TIME_FIELD {
+            committed_us = value;
+        }
+    }
+    Some(Event::Gtid(Gtid { origin: (Uuid::from_u128(uuid), tag), number: signed >> 1 }, committed_us))
 }
 
 /// Calls `each` with the events of a compressed transaction, one at a time.

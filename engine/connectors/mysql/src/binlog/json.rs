@@ -113,7 +113,7 @@ fn opaque(kind: u8, mut value: Cursor<'_>, out: &mut Vec<u8>) -> Option<()> {
         }
     } else {
         let lines = Vec::from_iter(value.0.chunks(BASE64_LINE_BYTES).map(openssl::base64::encode_block));
-        let _infallible = write!(out, "base64:type{kind}:{}", lines.join("\n"));
+        let _infallible = write!(out, "base64:type{kind}:{}", lines.join(r"\n"));
     }
     out.push(b'"');
     Some(())

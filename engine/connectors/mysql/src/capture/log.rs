@@ -12,7 +12,7 @@ use crate::binlog::{Event, Events, Layout, LogPosition, RowsEvent, TableMap, req
 use crate::catalog::{Variables, charsets};
 use crate::client::{Attempt, Connection, Fault, START_OVER};
 use crate::gtid::{Gtid, GtidSet};
-use crate::offset::Progress;
+use crate::offset::{Commit, Progress};
 use crate::rows::Row;
 use crate::statements::Statement;
 
@@ -116,8 +116,11 @@ pub fn follow(
 impl Log<'_, '_> {
     fn apply(&mut self, event: Event<'_>) -> Attempt<()> {
         match event {
-            Event::Gtid(_) if self.transaction.is_some() => return Err(Fault::Malformed("end of a transaction")),
-            Event::Gtid(gtid) => {
+            Event::Gtid(..) if self.transaction.is_some() => return Err(Fault::Malformed("end of a transaction")),
+            Event::Gtid(gtid, committed_us) => {
+                if let Some(log) = &mut self.capture.log {
+                    log.last = Some(Commit { gtid: gtid.clone(), committed_us });
+                }
                 self.catch_up.iter_mut().for_each(|catch_up| catch_up.is_recent |= !catch_up.visible.contains(&gtid));
                 self.transaction = Some(Transaction { gtid, has_begun: false, xid: String::new(), has_skipped_rows: false });
             }
@@ -178,8 +181,9 @@ impl Log<'_, '_> {
         let statement = Statement::new(sql, &String::from_utf8_lossy(database), is_strict);
         for at in Vec::from_iter((0..self.counts.len()).filter(|at| !self.is_left_to_snapshot(*at))) {
             let table = &mut self.capture.tables[at];
-            for (name, kind) in statement.check(&table.captured(self.variables)).map_err(|(_, why)| table.changed(&why))? {
-                table.offset_mut().types.insert(name, kind);
+            let altered = statement.check(&table.captured(self.variables)).map_err(|(_, why)| table.changed(&why))?;
+            if !altered.is_empty() {
+                table.offset_mut().alter(altered);
             }
         }
         if is_last { self.commit() } else { Ok(()) }

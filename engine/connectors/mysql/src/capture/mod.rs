@@ -1,6 +1,7 @@
 //! The thread that reads the tables of one server. After an outage it resumes from its last delivery, as a new run would.
 
 mod log;
+mod restore;
 mod snapshot;
 mod table;
 
@@ -120,12 +121,22 @@ impl Capture {
         Ok((connection, variables))
     }
 
+    /// Another connection to the server that has these variables.
+    fn connect_again(&mut self, variables: &Variables) -> Attempt<Connection> {
+        let (connection, own) = self.connect()?;
+        if own.get("server_uuid") != variables.get("server_uuid") {
+            return Err(Fault::Unavailable("two connections have reached different servers".to_owned()));
+        }
+        Ok(connection)
+    }
+
     fn read(&mut self) -> Attempt<()> {
         let (mut connection, variables) = self.connect()?;
         if self.settings.start == Start::Snapshot {
             return snapshot::read(self, &mut connection, &variables);
         }
         self.await_position(&mut connection, &variables)?;
+        restore::check(self, &variables)?;
         if self.settings.start.has_snapshot() {
             snapshot::read(self, &mut connection, &variables)?;
         }
@@ -150,7 +161,7 @@ impl Capture {
                 Start::After(gtids) => gtids.clone(),
                 _ => executed.clone(),
             };
-            let read = &self.log.get_or_insert_with(|| LogOffset { gtids: first(), prepared: BTreeSet::new() }).gtids;
+            let read = &self.log.get_or_insert_with(|| LogOffset { gtids: first(), prepared: BTreeSet::new(), last: None }).gtids;
             let mut partial =
                 self.tables.iter().flat_map(|table| table.offset.partial.keys()).filter_map(|gtid| GtidSet::parse(gtid));
             let gone = |why: &str, hint: &str| -> Fault {

@@ -61,10 +61,7 @@ fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Var
     }
     connection.execute(UNLOCK)?;
     let Some((visible, end)) = visible.zip(end) else { return Ok(true) };
-    let (log, of_log) = capture.connect()?;
-    if of_log.get("server_uuid") != variables.get("server_uuid") {
-        return Err(Fault::Unavailable("two connections have reached different servers".to_owned()));
-    }
+    let log = capture.connect_again(variables)?;
     let mut catch_up = CatchUp::new(connection, visible, end);
     log::follow(capture, log, variables, Some(&mut catch_up))?;
     Ok(!catch_up.has_overflowed(capture))

@@ -72,7 +72,7 @@ impl Table {
     pub(super) fn captured(&self, variables: &Variables) -> Captured<'_> {
         let Settings { database, table, allows_cascades, .. } = &*self.settings;
         let ignores_case = variables.ignores_case();
-        Captured { database, table, ignores_case, allows_cascades: *allows_cascades, types: &self.offset.types }
+        Captured { database, table, ignores_case, allows_cascades: *allows_cascades, offset: &self.offset }
     }
 
     /// The error for a change that the job can't follow; `why` continues the table's name.
@@ -92,8 +92,20 @@ impl Table {
         for (name, kind) in types.iter_mut().filter(|_| has_rows) {
             self.offset.types.get(name).into_iter().for_each(|known| kind.clone_from(known));
         }
+        if !has_rows || self.offset.lists.is_empty() {
+            self.offset_mut().lists = std::mem::take(&mut self.description.lists);
+        }
         let offset = self.offset_mut();
         (offset.types, offset.order) = (types, order);
+        offset.has_server_charsets |= !has_rows;
+
+        self.batches.has_server_charsets = self.offset.has_server_charsets;
+        if !self.offset.has_server_charsets && self.description.forms.iter().any(|form| form.as_on_the_web() != *form) {
+            tracing::warn!(
+                table = self.settings.name,
+                "some characters differ from the server's, because the checkpoint is from an older release; `tiderace resync` corrects them"
+            );
+        }
         Ok(())
     }
 

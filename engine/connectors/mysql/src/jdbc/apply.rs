@@ -9,6 +9,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::outbox::Outbox;
 
 use super::changes::{Batch, Change, Layout, OTHER_KEY, unknown_format};
+use super::sample;
 use super::target::{Target, refusal};
 use super::url::TableName;
 use super::values::has_key;
@@ -40,6 +41,16 @@ struct Table {
     /// Why the last change was blocked.
     obstacle: Option<Fault>,
     refused: u64,
+    last_keys: Vec<String>,
+}
+
+/// What a transaction has done for one sink.
+#[derive(Clone, Default)]
+pub struct Applied {
+    /// The number of rows that were skipped.
+    pub refused: u64,
+    /// As literals. They include those of deletes.
+    pub last_keys: Vec<String>,
 }
 
 impl Table {
@@ -51,6 +62,9 @@ impl Table {
         let mut keys = HashSet::with_capacity(all.len());
         let mut last = Vec::from_iter(all.iter().rev().filter(|change| keys.insert(change.key())).cloned());
         last.reverse();
+        for change in &last[last.len().saturating_sub(sample::KEYS_MAX)..] {
+            sample::remember(&mut self.last_keys, change.key());
+        }
         self.waiting.retain(|change| !keys.contains(change.key()));
         let (deletes, upserts): (Vec<_>, Vec<_>) = last.into_iter().partition(|change| change.is_delete);
         if self.layout.is_referenced {
@@ -214,6 +228,7 @@ impl<'a> Changes<'a> {
                 waiting: Vec::new(),
                 obstacle: None,
                 refused: 0,
+                last_keys: Vec::new(),
             });
         }
         self.tables[at].add(self.connection, batch)?;
@@ -286,12 +301,18 @@ impl<'a> Changes<'a> {
         flush(layout.as_ref(), &mut batch)
     }
 
-    /// Applies what waits, and returns how many rows of each of the `sinks` were skipped.
-    pub fn finish(mut self, sinks: usize) -> Attempt<Vec<u64>> {
+    /// Applies what waits, and returns the outcome for each of the `sinks`.
+    pub fn finish(mut self, sinks: usize) -> Attempt<Vec<Applied>> {
         self.settle()?;
-        let mut refused = vec![0; sinks];
-        self.tables.iter().for_each(|table| refused[table.sink] += table.refused);
-        Ok(refused)
+        let mut applied = vec![Applied::default(); sinks];
+        for table in self.tables {
+            applied[table.sink].refused += table.refused;
+            // The server might also refuse the key of a skipped row in a query.
+            if table.refused == 0 {
+                applied[table.sink].last_keys = table.last_keys;
+            }
+        }
+        Ok(applied)
     }
 
     fn settle(&mut self) -> Attempt<()> {

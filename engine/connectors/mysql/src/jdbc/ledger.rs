@@ -7,6 +7,7 @@
 //! | `owner` | a table | the series, number and token of the run that may write |
 //! | `stamp` | a table of updates | the [`WriteStamp`] of the last write |
 //! | `rows` | a table of updates | when it was created, a hash of its greatest key, and when that was read |
+//! | `sample` | a table of updates | see [`Sample`] |
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +21,11 @@ use tiderace_connect::connect::{
 };
 use tiderace_connect::table_files;
 
-use super::apply::Changes;
+use super::apply::{Applied, Changes};
 use super::changes::{Batch, Layout};
 use super::evolution;
 use super::records::{self, Record};
+use super::sample::Sample;
 use super::session::Session;
 use super::sink::Settings;
 use super::target::Target;
@@ -163,6 +165,7 @@ pub struct Ledger {
     owner: Option<Record>,
     stamps: Option<(Record, Arc<WriteHistory>)>,
     rows: Option<(Record, KnownTarget)>,
+    sample: Option<Sample>,
     /// The version and pieces that wait for the session's other sinks.
     pending: Mutex<Option<(u64, Vec<String>)>>,
     held: HeldPieces,
@@ -212,6 +215,9 @@ impl Ledger {
             stamps: history
                 .filter(|_| delivery.keeps_records && (published.is_none() || run.has_updates()))
                 .map(|history| (Record::new(commit_table, history.job(), &name, "stamp"), history.clone())),
+            sample: history
+                .filter(|_| known.is_some())
+                .map(|history| Sample::new(Record::new(commit_table, history.job(), &name, "sample"))),
             rows: history.map(|history| Record::new(commit_table, history.job(), &name, "rows")).zip(known),
             settings: settings.clone(),
             session,
@@ -248,8 +254,9 @@ impl Ledger {
         self.commits.as_ref().map_or(Ok(()), |commits| commits.claim(connection, &self.settings, is_resumed))?;
         self.check_history(connection, run)?;
         // A job without state writes all its rows again.
-        if is_resumed {
-            self.check_rows(connection, &created)?;
+        let is_intact = is_resumed && self.check_rows(connection, &created)?;
+        if let Some(sample) = self.sample.as_ref().filter(|_| !is_intact || run.is_resync()) {
+            sample.clear(connection)?;
         }
         self.note(connection, &created, self.stamps.as_ref().map(|(_, history)| history.origin()))
     }
@@ -285,15 +292,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// Fails with TR-3274 if the table was emptied, or was created again and lacks the key that was its greatest.
-    fn check_rows(&self, connection: &mut Connection, created: &str) -> Attempt<()> {
-        let Some((record, known)) = &self.rows else { return Ok(()) };
-        let Some([was_created, hash, id]) = record.lock::<String, 3>(connection)? else { return Ok(()) };
+    /// Fails with TR-3274 if the table was emptied, or was created again and lacks its greatest key or the last writes. Returns
+    /// `false` if such a loss is accepted.
+    fn check_rows(&self, connection: &mut Connection, created: &str) -> Attempt<bool> {
+        let Some(((record, known), sample)) = self.rows.as_ref().zip(self.sample.as_ref()) else { return Ok(true) };
+        let Some([was_created, hash, id]) = record.lock::<String, 3>(connection)? else { return Ok(true) };
         let is_same = was_created == created;
-        if hash != NO_ROWS && !self.target.has_row(connection, (!is_same).then_some(&hash))? {
-            known.report_loss(&id, if is_same { "it was emptied" } else { "it was emptied or created again" })?;
-        }
-        Ok(())
+        let evidence = if hash != NO_ROWS && !self.target.has_row(connection, (!is_same).then_some(&hash))? {
+            if is_same { "it was emptied" } else { "it was emptied or created again" }
+        } else if !is_same && sample.differs(connection, &self.target)? {
+            "it was created again without the job's last changes, as from an older dump"
+        } else {
+            return Ok(true);
+        };
+        known.report_loss(&id, evidence)?;
+        Ok(false)
     }
 
     /// Precedes the rows of a transaction. Returns when the table was created.
@@ -305,6 +318,19 @@ impl Ledger {
     }
 
     /// Follows the rows of a transaction.
+    fn after_write(
+        &self,
+        connection: &mut Connection,
+        created: &str,
+        stamp: Option<WriteStamp>,
+        applied: &Applied,
+    ) -> Attempt<()> {
+        if let Some(sample) = &self.sample {
+            sample.note(connection, &self.target, &applied.last_keys)?;
+        }
+        self.note(connection, created, stamp)
+    }
+
     fn note(&self, connection: &mut Connection, created: &str, stamp: Option<WriteStamp>) -> Attempt<()> {
         if let Some(((record, _), stamp)) = self.stamps.as_ref().zip(stamp)
             && read_stamp(connection, record)? < Some(stamp)
@@ -327,9 +353,9 @@ impl Ledger {
             }
             let (created, mut changes) = (self.before_write(connection)?, Changes::new(connection)?);
             changes.add(0, self.settings.skips_rows, layout, batch)?;
-            let refused = changes.finish(1)?[0];
-            self.note(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()))?;
-            Ok((count, refused))
+            let applied = &changes.finish(1)?[0];
+            self.after_write(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()), applied)?;
+            Ok((count, applied.refused))
         };
         let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
             let (count, refused) =
@@ -411,14 +437,17 @@ impl Ledger {
                 }
                 changes.add_pieces(*at, ledger.settings.skips_rows, &published.outbox, pieces)?;
             }
-            let refused = changes.finish(loads.len())?;
-            new.iter().try_for_each(|(_, load, created)| load.ledger.note(connection, created, load.stamp)).map(|()| refused)
+            let applied = changes.finish(loads.len())?;
+            for (at, load, created) in &new {
+                load.ledger.after_write(connection, created, load.stamp, &applied[*at])?;
+            }
+            Ok(applied)
         };
-        let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
+        let applied = self.session.persist(self.settings.delivery.retries_max, |connection| {
             self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)
         })?;
-        loads.iter().zip(refused).try_for_each(|(load, refused)| {
-            load.ledger.settings.note_sent(Outbox::records(load.pieces), refused);
+        loads.iter().zip(applied).try_for_each(|(load, applied)| {
+            load.ledger.settings.note_sent(Outbox::records(load.pieces), applied.refused);
             load.published.outbox.note_sent(version, load.pieces)
         })
     }

@@ -5,6 +5,7 @@ mod changes;
 mod evolution;
 mod ledger;
 mod records;
+mod sample;
 mod session;
 mod sink;
 mod source;

@@ -105,6 +105,11 @@ impl Target {
         })
     }
 
+    /// The declared columns.
+    pub fn columns(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().map(|(_, column)| column)
+    }
+
     fn key(&self) -> impl Iterator<Item = &Column> {
         self.columns[..self.key_count].iter().map(|(_, column)| column)
     }
@@ -172,7 +177,7 @@ impl Target {
         Ok(!connection.rows::<1>(&format!("SELECT 1 FROM {} WHERE {condition} LIMIT 1", self.name))?.is_empty())
     }
 
-    fn key_hash(&self) -> String {
+    pub fn key_hash(&self) -> String {
         let parts = self.key().map(|column| format!("hex(CAST({} AS BINARY))", identifier(&column.name)));
         format!("sha2(concat_ws(' ', {}), 256)", Vec::from_iter(parts).join(", "))
     }

@@ -1,5 +1,7 @@
 //! What can't be followed stops the job, and says why.
 
+use std::process::Command;
+
 use crate::job;
 use crate::running::{assert_fails, await_failure, await_rows};
 use crate::server::Server;
@@ -65,6 +67,83 @@ fn unsuitable_servers_and_tables_are_refused_and_lost_logs_are_noticed() {
     assert_fails(resumed(), "TR-3272", "has purged");
     server.sql("RESET BINARY LOGS AND GTIDS");
     assert_fails(resumed(), "TR-3272", "lacks transactions");
+}
+
+#[test]
+fn a_restored_server_that_has_reused_its_gtids_stops_the_job() {
+    let Some(server) = Server::start() else { return };
+    let in_home = |command: &str| {
+        assert!(Command::new("sh").args(["-c", command]).current_dir(server.home.path()).status().unwrap().success());
+    };
+    let resumed = |state: &str| copy(&server, "").checkpoints(server.home.path().join(state));
+    server.sql(TABLE);
+    server.script("kill", "");
+    in_home("cp -a mysql/data backup");
+    server.script("start", "");
+
+    // The lost transaction reaches one job by the log, and the other by its snapshot.
+    let following = resumed("following").start().unwrap();
+    await_rows(&following, &["1|1"]);
+    server.sql("UPDATE shop.t SET v = 2");
+    let stopped = resumed("stopped").start().unwrap();
+    await_rows(&stopped, &["1|2"]);
+    stopped.stop().unwrap();
+    drop(stopped);
+    await_rows(&following, &["1|2"]);
+
+    server.script("kill", "");
+    in_home("rm -r mysql/data && mv backup mysql/data");
+    server.script("start", "");
+    server.sql("UPDATE shop.t SET v = 3; UPDATE shop.t SET w = 3");
+    await_failure(following, "TR-3272", "is now another transaction");
+    assert_fails(resumed("stopped"), "TR-3272", "is now another transaction");
+    await_rows(&resumed("stopped").setting("resync.t", "1").start().unwrap(), &["1|3"]);
+}
+
+#[test]
+fn a_transaction_is_recognized_by_the_time_of_its_first_commit() {
+    let Some(server) = Server::start() else { return };
+    server.sql(TABLE);
+    for origin in ["3e11fa47-71ca-11e1-9e33-c80aa9429562", "3e11fa47-71ca-11e1-9e33-c80aa9429562:tag"] {
+        // As a replica applies it, at another time.
+        let replay = |original_us: u64| {
+            server.sql(&format!(
+                "RESET BINARY LOGS AND GTIDS; SET gtid_next = '{origin}:1', original_commit_timestamp = {original_us}; BEGIN; COMMIT"
+            ))
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let resumed = || copy(&server, "").checkpoints(folder.path());
+        replay(1_700_000_000_000_000);
+        let first = resumed().start().unwrap();
+        await_rows(&first, &server.sql("SELECT id, v FROM shop.t"));
+        first.stop().unwrap();
+        drop(first);
+
+        replay(1_700_000_000_000_001);
+        assert_fails(resumed(), "TR-3272", "is now another transaction");
+        replay(1_700_000_000_000_000);
+        let expected = server.sql("UPDATE shop.t SET v = v + 1; SELECT id, v FROM shop.t");
+        await_rows(&resumed().start().unwrap(), &expected);
+    }
+}
+
+#[test]
+fn a_reorganization_stops_the_job_only_if_it_omits_a_value() {
+    let Some(server) = Server::start() else { return };
+    server.sql(
+        "CREATE TABLE shop.t (id INT PRIMARY KEY, v INT) PARTITION BY LIST (id) (PARTITION a VALUES IN (1, 2));
+         INSERT INTO shop.t VALUES (1, 1), (2, 2)",
+    );
+    let running = copy(&server, "").start().unwrap();
+    await_rows(&running, &["1|1", "2|2"]);
+    server.sql(
+        "USE shop; ALTER TABLE t ADD PARTITION (PARTITION b VALUES IN (3));
+         ALTER TABLE t REORGANIZE PARTITION a, b INTO (PARTITION a VALUES IN (1), PARTITION c VALUES IN (2, 3));
+         INSERT INTO t VALUES (3, 3)",
+    );
+    await_rows(&running, &["1|1", "2|2", "3|3"]);
+    server.sql("ALTER TABLE shop.t REORGANIZE PARTITION c INTO (PARTITION c VALUES IN (3))");
+    await_failure(running, "TR-3273", "its partition 'c' was reorganized");
 }
 
 #[test]

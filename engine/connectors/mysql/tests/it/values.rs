@@ -37,6 +37,7 @@ const TYPES: &[(&str, &[&str])] = &[
             r#"'{"b": [1, -70000, 5000000000, 18446744073709551615, true, null], "aa": {"": "\\"\\\\\\n\\u0001é/"}}'"#,
             "'[1.0, 1e15, 1e-15, 1e-16, 123456789012345680000, -0.0, {}, []]'",
             "json_array(1.10, DATE '2020-01-02', TIME '-01:02:03', TIMESTAMP '2020-01-02 03:04:05.6', x'0102')",
+            "json_array(CAST(repeat('z', 130) AS BINARY))",
             "json_object('long', repeat('y', 70000), 'n', 70000)",
             "'null'",
         ],
@@ -84,4 +85,37 @@ fn values_get_their_declared_types() {
     await_rows(&running, &row(1));
     server.sql("UPDATE shop.t SET id = 2");
     await_rows(&running, &row(2));
+}
+
+#[test]
+fn each_character_is_the_one_that_the_server_converts_it_to() {
+    let Some(server) = Server::start() else { return };
+    let charsets = [
+        "latin1", "latin2", "cp1250", "cp1251", "cp1256", "cp1257", "koi8r", "gbk", "gb2312", "gb18030", "big5", "sjis", "cp932",
+        "euckr",
+    ];
+    let each = |text: &dyn Fn(&str) -> String| charsets.map(text).join(", ");
+    // A row has all characters with one first byte, but those that the server has no Unicode for.
+    let characters = |charset: &str| {
+        let text = format!("CONVERT(code USING {charset})");
+        let is_known = format!("char_length({text}) = 1 AND hex(CONVERT({text} USING utf32)) NOT IN ('0000003F', '0000FFFD')");
+        format!("group_concat(if(hex({text}) = hex(code) AND {is_known}, {text}, NULL) SEPARATOR '')")
+    };
+    server.sql(&format!(
+        "USE shop; SET sql_mode = '', group_concat_max_len = 4096; CREATE TABLE t (id INT PRIMARY KEY, {});
+         INSERT INTO t WITH RECURSIVE bytes(n) AS (SELECT 64 UNION ALL SELECT n + 1 FROM bytes WHERE n < 255),
+           codes(id, code) AS (
+             SELECT 0, char(n) FROM bytes UNION ALL SELECT a.n, char(a.n, b.n) FROM bytes a, bytes b WHERE a.n > 128
+             UNION ALL SELECT n, char(n) FROM bytes WHERE n > 128 UNION ALL SELECT n, char(129, 48, n, 48) FROM bytes WHERE n > 128)
+         SELECT id, {} FROM codes GROUP BY id",
+        each(&|charset| format!("{charset} TEXT CHARACTER SET {charset}")),
+        each(&characters),
+    ));
+    assert_eq!(server.sql("SELECT sum(char_length(big5)) > 13000 FROM shop.t"), ["1"]);
+
+    let table = server.table("t", &format!("id INT, {}", each(&|charset| format!("{charset} STRING"))), "");
+    let running = job(&table, "SELECT * FROM t").start().unwrap();
+    for change in ["DO 0", "UPDATE shop.t SET id = id + 1000"] {
+        await_rows(&running, &server.sql(&format!("{change}; SELECT * FROM shop.t")));
+    }
 }

@@ -186,6 +186,36 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
 }
 
 #[test]
+fn an_older_dump_is_told_from_a_rebuilt_table() {
+    let Some(server) = start() else { return };
+    shop(&server, &format!("ALTER DATABASE shop COLLATE utf8mb4_0900_bin; {KEYED}"));
+    let cases = [("update", "", "a=2"), ("delete", "", "a"), ("insert", BUFFERED, "b=1")];
+    for ((job, options, change), seconds) in cases.into_iter().zip((100..).step_by(100)) {
+        let begin = |version, more: &str| Sink::begin(server.port, &run(&server, job, version), &format!("{options} {more}"));
+        // The server keeps the time of a table's creation in seconds.
+        let later =
+            |step: u32, sql: &str| shop(&server, &format!("SET timestamp = unix_timestamp() + {}; {sql}", seconds + step));
+        let sink = begin(0, "").unwrap();
+        sink.commit(1, "a=1 z=1").unwrap();
+        later(10, "ALTER TABLE t MODIFY v VARCHAR(9) CHARACTER SET utf16, ALGORITHM = COPY");
+        sink.commit(2, "z=2").unwrap();
+        drop(sink);
+
+        let sink = begin(2, "").unwrap();
+        shop(&server, "CREATE TABLE dump LIKE t; INSERT INTO dump TABLE t");
+        sink.commit(3, change).unwrap();
+        later(20, "ALTER TABLE t FORCE, ALGORITHM = COPY");
+        sink.commit(4, "z=2").unwrap();
+        later(30, "DROP TABLE t; CREATE TABLE t LIKE dump; INSERT INTO t TABLE dump");
+        assert_error(sink.commit(5, "c=1"), Code::CommitMismatch, "an older dump");
+
+        let accepted = acceptance(&assert_error(begin(4, ""), Code::CommitMismatch, "an older dump"));
+        begin(4, &accepted).unwrap().commit(5, "c=1").unwrap();
+        shop(&server, &format!("DROP TABLE t, dump; {KEYED}"));
+    }
+}
+
+#[test]
 fn unique_indexes_collations_and_foreign_keys_leave_each_key_its_own_row() {
     let Some(server) = start() else { return };
     shop(&server, &format!("{KEYED}; ALTER TABLE t ADD UNIQUE (v)"));

@@ -1,10 +1,12 @@
 //! What a statement in the log means for a captured table. The log has no rows for the changes that such statements make.
 
-use std::collections::BTreeMap;
+mod partitions;
 
 use tiderace_connect::connect::TableChange::{self, Dropped, Rewritten, Truncated};
 
+use crate::offset::TableOffset;
 use Token::{Mark, Name, Text, Word};
+pub use partitions::PartitionLists;
 
 #[derive(Debug, PartialEq)]
 enum Token {
@@ -98,8 +100,8 @@ pub struct Captured<'a> {
     /// Whether the server ignores the case of those names.
     pub ignores_case: bool,
     pub allows_cascades: bool,
-    /// See [`crate::offset::TableOffset::types`].
-    pub types: &'a BTreeMap<String, String>,
+    /// Has its definition before the statement.
+    pub offset: &'a TableOffset,
 }
 
 impl Captured<'_> {
@@ -117,8 +119,20 @@ pub struct Statement {
     is_strict: bool,
 }
 
-/// Columns in lower case, with their new types.
-type Retyped = Vec<(String, String)>;
+/// What a statement has changed in a table's definition.
+#[derive(Debug, Default)]
+pub struct Altered {
+    /// Columns in lower case, with their new types.
+    pub types: Vec<(String, String)>,
+    pub lists: Option<PartitionLists>,
+}
+
+impl Altered {
+    pub fn is_empty(&self) -> bool {
+        self.types.is_empty() && self.lists.is_none()
+    }
+}
+
 /// A change of rows, and the end of a sentence about it that begins with the table.
 type Unlogged = (TableChange, String);
 
@@ -128,8 +142,8 @@ impl Statement {
     }
 
     /// Fails if the table's rows may have changed.
-    pub fn check(&self, table: &Captured<'_>) -> Result<Retyped, Unlogged> {
-        let Some((verb, rest)) = self.tokens.split_first() else { return Ok(Vec::new()) };
+    pub fn check(&self, table: &Captured<'_>) -> Result<Altered, Unlogged> {
+        let Some((verb, rest)) = self.tokens.split_first() else { return Ok(Altered::default()) };
         let is_first_of = |tokens: &[Token]| self.name(tokens).is_some_and(|(database, name, _)| table.is_named(database, name));
         let is_start = |at: &usize| *at == 0 || rest[at - 1] != Mark('.');
         let is_mentioned = || (0..rest.len()).filter(is_start).any(|at| is_first_of(&rest[at..]));
@@ -143,7 +157,7 @@ impl Statement {
             }
             _ if verb.is("drop") && is_about("database|schema") => match names.first().and_then(Token::name) {
                 Some(database) if table.is_named(database, table.table) => (Dropped, "was dropped with its database"),
-                _ => return Ok(Vec::new()),
+                _ => return Ok(Altered::default()),
             },
             _ if verb.is("update|delete|load|with") && is_mentioned()
                 || verb.is("insert|replace") && is_first_of(after(rest, "low_priority|high_priority|delayed|ignore|into")) =>
@@ -152,14 +166,15 @@ impl Statement {
             }
             _ if verb.is("alter") && is_about("table") => match self.name(names) {
                 Some((database, name, changes)) if table.is_named(database, name) => {
-                    return clauses(changes).filter_map(|clause| self.check_clause(clause, table).transpose()).collect();
+                    let types = clauses(changes).filter_map(|clause| self.check_clause(clause, table).transpose());
+                    return Ok(Altered { types: types.collect::<Result<_, _>>()?, lists: table.offset.lists.after(changes)? });
                 }
                 _ if names.iter().any(|token| token.is("exchange")) && is_mentioned() => {
                     (Truncated, "was exchanged with a partition")
                 }
-                _ => return Ok(Vec::new()),
+                _ => return Ok(Altered::default()),
             },
-            _ => return Ok(Vec::new()),
+            _ => return Ok(Altered::default()),
         };
         Err((change, why.to_owned()))
     }
@@ -199,7 +214,7 @@ impl Statement {
             _ => {
                 let [column, rest @ ..] = after(&clause[1..], "column") else { return Ok(None) };
                 let lower = |token: &Token| token.name().unwrap_or_default().to_lowercase();
-                let Some((name, old)) = table.types.get_key_value(&lower(column)) else { return Ok(None) };
+                let Some((name, old)) = table.offset.types.get_key_value(&lower(column)) else { return Ok(None) };
                 let definition = match rest {
                     _ if verb.is("modify") => rest,
                     [same, definition @ ..] if verb.is("change") && lower(same) == *name => definition,
@@ -290,10 +305,11 @@ impl Type {
 mod tests {
     use super::*;
 
-    fn check(sql: &str) -> Result<Retyped, Unlogged> {
+    fn check(sql: &str) -> Result<Altered, Unlogged> {
         let types = [("n", "int"), ("s", "varchar(9)"), ("d", "decimal(9,2)"), ("e", "enum('a','b''')"), ("c", "datetime(3)")];
-        let types = &types.map(|(name, kind)| (name.to_owned(), kind.to_owned())).into();
-        let table = Captured { database: "shop", table: "t", ignores_case: false, allows_cascades: false, types };
+        let types = types.map(|(name, kind)| (name.to_owned(), kind.to_owned())).into();
+        let offset = &TableOffset { types, ..TableOffset::default() };
+        let table = Captured { database: "shop", table: "t", ignores_case: false, allows_cascades: false, offset };
         Statement::new(sql, "shop", true).check(&table)
     }
 
@@ -307,7 +323,7 @@ mod tests {
             ("t TO old, _t_gho TO other.t", Dropped),
         ] {
             let found = check(&format!("rename /* tool */ table {renames}"));
-            assert_eq!(found.map_err(|(change, _)| change), Err(change), "{renames}");
+            assert_eq!(found.err().map(|(change, _)| change), Some(change), "{renames}");
         }
     }
 
