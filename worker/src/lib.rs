@@ -28,7 +28,7 @@ mod transfer;
 mod verify;
 mod workers;
 
-pub use cli::{exit, main_with_arguments};
+pub use cli::{exit, main_with_arguments, main_with_exit_code};
 pub use job::{job_file, machine};
 pub use output::{progress, report, result_table, summary, text_table};
 pub use reference::{book, error_pages, listing};

@@ -7,5 +7,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    ExitCode::from(tiderace_worker::main_with_arguments().code())
+    tiderace_worker::main_with_exit_code()
 }

@@ -15,6 +15,20 @@ pub enum Exit {
     Interrupted(u8),
 }
 
+/// [`Exit`] is released and can gain no variants, so further exit codes are here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Exit(Exit),
+    /// `verify` has found no difference, but could not compare everything.
+    Inconclusive,
+}
+
+impl From<Exit> for Outcome {
+    fn from(exit: Exit) -> Self {
+        Self::Exit(exit)
+    }
+}
+
 impl Exit {
     /// The exit code.
     #[must_use]

@@ -8,6 +8,7 @@ pub(crate) mod serving;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
 use tiderace_engine::error::{Code, Diagnostic};
@@ -15,7 +16,7 @@ use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
 
 use self::args::{CheckCommand, CheckFormat, Cli, Command, ExplainArgs, InspectSubject, JobArgs, LogFormat, PlanFormat};
-use self::exit::Exit;
+use self::exit::{Exit, Outcome};
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::{checkpoints, machine, plan_check, slots};
@@ -28,34 +29,51 @@ use crate::reference::{error_pages, listing};
 use crate::serve::termination;
 use crate::{diff, inspect, job_test, query, run, savepoint, serve, top, transfer, workers};
 
-/// Runs the command that the process's arguments name.
+/// Runs the command that the process's arguments name. An inconclusive `verify` counts as [`Exit::Failed`].
 #[must_use]
 pub fn main_with_arguments() -> Exit {
+    match run_command() {
+        Outcome::Exit(exit) => exit,
+        Outcome::Inconclusive => Exit::Failed,
+    }
+}
+
+/// Like [`main_with_arguments`], with all exit codes.
+#[doc(hidden)]
+#[must_use]
+pub fn main_with_exit_code() -> ExitCode {
+    ExitCode::from(match run_command() {
+        Outcome::Exit(exit) => exit.code(),
+        Outcome::Inconclusive => 4,
+    })
+}
+
+fn run_command() -> Outcome {
     if std::env::args_os().nth(1).is_some_and(|command| command == workers::child::COMMAND) {
-        return workers::child::main();
+        return workers::child::main().into();
     }
     let is_terminal = || io::stdin().is_terminal() && io::stdout().is_terminal();
     if std::env::args_os().len() == 1 && is_terminal() {
-        return query::shell(&Console::new(LogFormat::Text));
+        return query::shell(&Console::new(LogFormat::Text)).into();
     }
     if std::env::args_os().len() == 1
         && let Some(exit) = query::run_piped(&Console::new(LogFormat::Text))
     {
-        return exit;
+        return exit.into();
     }
     match Cli::try_parse_from(args::process_arguments()) {
         Ok(cli) => Console::new(cli.log).run(cli.command),
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Success };
             // If neither stream can be written, nothing can be reported.
-            if error.print().is_ok() { exit } else { Exit::Failed }
+            Outcome::Exit(if error.print().is_ok() { exit } else { Exit::Failed })
         }
     }
 }
 
 impl Console {
-    fn run(&self, command: Command) -> Exit {
-        match command {
+    fn run(&self, command: Command) -> Outcome {
+        let exit = match command {
             Command::Run(arguments) => run::run(self, &arguments),
             Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
@@ -65,7 +83,7 @@ impl Console {
             Command::Diff(arguments) => diff::run(self, &arguments),
             Command::Savepoint(arguments) => savepoint::run(self, &arguments),
             Command::Resync(arguments) => crate::resync::run(self, &arguments),
-            Command::Verify(arguments) => crate::verify::run(self, &arguments),
+            Command::Verify(arguments) => return crate::verify::run(self, &arguments),
             Command::Test(arguments) => job_test::run(self, &arguments),
             Command::Serve(arguments) => {
                 let from_file = arguments.config.as_deref().map(|path| config_file::with_file(path, args::process_arguments()));
@@ -101,7 +119,8 @@ impl Console {
             }
             Command::Man(arguments) => self.man(&arguments.folder),
             Command::DropSlots(arguments) => slots::run(self, &arguments).err().unwrap_or(Exit::Success),
-        }
+        };
+        exit.into()
     }
 
     fn man(&self, folder: &Path) -> Exit {

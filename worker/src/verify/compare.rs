@@ -47,7 +47,7 @@ pub(super) struct Suspect {
     pub found: Side,
     /// The number of its rows in the target.
     pub copies: u64,
-    /// For how many rounds in a row neither side has changed.
+    /// For how many rounds in a row the target has not changed. Its source may have.
     pub stable_rounds: u64,
 }
 
@@ -140,7 +140,9 @@ pub(super) struct Totals {
     /// Changes whenever a side does.
     pub sums: [u64; 2],
     pub suspects: u64,
-    /// The suspects that are as in the round before.
+    /// The keys that are in several splits of a topic.
+    pub unordered: u64,
+    /// The suspects whose target is as in the round before.
     pub unchanged: u64,
     /// The suspects of the round before for which only the target has changed: the job is still catching up.
     pub caught_up: u64,
@@ -171,6 +173,9 @@ pub(super) fn compare(
     let mut next = read()?;
     // Without a group, it takes the rest of the earlier suspects.
     let mut judge = |group: Option<Group>| -> Result<()> {
+        if let Some(group) = group.as_ref().filter(|group| group.has_several_splits) {
+            totals[group.key.table].unordered += 1;
+        }
         let now = group.map(Group::finish);
         let place = now.map_or((usize::MAX, 0), |(key, _)| (key.table, key.key));
         let mut before = None;
@@ -187,8 +192,8 @@ pub(super) fn compare(
         let totals = &mut totals[key.table];
         totals.rows += u64::from(key.expected.row != 0);
         totals.sums = [totals.sums[0].wrapping_add(key.expected.sum), totals.sums[1].wrapping_add(key.found.sum)];
-        if let Some(before) = before.filter(|before| before.expected == key.expected) {
-            totals.caught_up += u64::from(before.found != key.found);
+        if let Some(before) = before {
+            totals.caught_up += u64::from(before.expected == key.expected && before.found != key.found);
             key.stable_rounds = if before.found == key.found { before.stable_rounds + 1 } else { 0 };
         }
         if differs && (is_first || before.is_some()) && (scopes[key.table] == Scope::All || key.expected.row != 0) {
@@ -252,8 +257,9 @@ mod tests {
         let deleted = [(3, 30, EXPECTED), (3, 30, upsert(0, 4, false)), (3, 31, upsert(0, 5, true))];
         let gone = [(4, 41, upsert(0, 6, false)), (4, 40, upsert(0, 7, true))];
         let moved = [(5, 50, EXPECTED), (5, 50, upsert(0, 8, false)), (5, 51, upsert(1, 9, false))];
-        let (found, _) = round(&mut None, &[&updated[..], &overwritten, &deleted, &gone, &moved].concat());
+        let (found, totals) = round(&mut None, &[&updated[..], &overwritten, &deleted, &gone, &moved].concat());
         assert_eq!(found, [(2, Kind::Differing, 0), (3, Kind::Missing, 0)]);
+        assert_eq!(totals.unordered, 1);
     }
 
     #[test]
@@ -262,7 +268,18 @@ mod tests {
         round(&mut suspects, &[(1, 10, EXPECTED), (2, 20, EXPECTED), (3, 30, EXPECTED), (4, 40, Mark::Found)]);
         let second = [(1, 10, EXPECTED), (2, 21, EXPECTED), (3, 30, EXPECTED), (3, 30, Mark::Found), (5, 50, EXPECTED)];
         let (found, totals) = round(&mut suspects, &second);
-        assert_eq!(found, [(1, Kind::Missing, 1), (2, Kind::Missing, 0)]);
-        assert_eq!((totals.unchanged, totals.caught_up), (1, 2));
+        assert_eq!(found, [(1, Kind::Missing, 1), (2, Kind::Missing, 1)]);
+        assert_eq!((totals.unchanged, totals.caught_up), (2, 2));
+    }
+
+    #[test]
+    fn a_key_is_stable_while_its_target_stands_still() {
+        let mut suspects = None;
+        let mut step = |n: u64| {
+            round(&mut suspects, &[(1, 10 + n, EXPECTED), (1, 1, Mark::Found), (2, 20 + n, EXPECTED), (2, 2 + n, Mark::Found)]).0
+        };
+        step(0);
+        step(1);
+        assert_eq!(step(2), [(1, Kind::Differing, 2), (2, Kind::Differing, 0)]);
     }
 }

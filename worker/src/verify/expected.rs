@@ -11,7 +11,7 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use tiderace_engine::runtime::graph::{Graph, Input, Role, Route, SourceSpec};
 use tiderace_engine::runtime::restore::Scratch;
-use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_engine::runtime::{Job, JobOptions, JobProgress};
 
 use super::digest::{Collector, Digester};
 use super::job::{Planned, VerifiedJob};
@@ -25,16 +25,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 type Wanted<'a> = (&'a Table, &'a Collector);
 
-pub(super) fn read(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> Result<(), Diagnostics> {
+/// Returns the number of each recomputed table's collector, and how many rows were rejected on the way to it.
+pub(super) fn read(
+    session: &Session<'_>,
+    job: &VerifiedJob<'_>,
+    tables: &[Wanted<'_>],
+) -> Result<Vec<(usize, u64)>, Diagnostics> {
     let (recomputed, listed): (Vec<Wanted<'_>>, Vec<Wanted<'_>>) = tables.iter().partition(|(table, _)| table.is_recomputed);
+    let mut rejected = Vec::new();
     if !recomputed.is_empty() {
         let planned = job.plan()?;
-        run(session, &planned, bounded_graph(&planned, &recomputed)?)?;
+        let progress = run(session, &planned, bounded_graph(&planned, &recomputed)?)?;
+        let sinks = sink_nodes(&planned.plan.graph);
+        for (table, collector) in &recomputed {
+            let nodes = upstream(&planned.plan.graph, &sinks[table.name.as_str()]);
+            let counts = nodes.iter().flat_map(|at| &progress.nodes[*at].rejected).map(|(_, rows)| rows);
+            rejected.push((collector.table, counts.sum()));
+        }
     }
     if !listed.is_empty() {
         list(session, job, &listed)?;
     }
-    Ok(())
+    Ok(rejected)
 }
 
 fn changed(table: &Table) -> Diagnostic {
@@ -89,7 +101,7 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
     Ok(graph)
 }
 
-fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<()> {
+fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProgress> {
     // The job's own state directory is in use.
     let folder = tempfile::tempdir().map_err(temporary_failed)?;
     let options = JobOptions {
@@ -116,7 +128,8 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<()> {
             return Err(error);
         }
     }
-    job.wait().map(drop).map_err(|error| job.refused_record().map_or(error.clone(), |record| record.told_with(error)))
+    job.wait().map_err(|error| job.refused_record().map_or(error.clone(), |record| record.told_with(error)))?;
+    Ok(job.progress())
 }
 
 fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> Result<(), Diagnostics> {

@@ -9,7 +9,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_engine::connect::memory::MemoryOutput;
 use tiderace_engine::connect::{Connector, Options, SinkRef, SourceRef, TableSpec};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
-use tiderace_engine::plan::{JobPlan, Planner, Program};
+use tiderace_engine::plan::{JobPlan, Planner, Program, TableCheck};
 use tiderace_engine::runtime::remote::is_remote;
 use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_engine::runtime::savepoint::{SavepointDestination, SavepointSource};
@@ -131,6 +131,8 @@ pub(super) struct VerifiedJob<'s> {
     checkpoints: Option<PathBuf>,
     pub tables: Vec<Table>,
     pub skipped: Vec<TableReport>,
+    /// Set if the job copies a database.
+    pub table_check: Option<TableCheck>,
     /// The time between two rounds.
     pub wait: Duration,
 }
@@ -161,7 +163,7 @@ impl<'s> VerifiedJob<'s> {
         let planned = Planned::new(&planner, sql)?;
         let (tables, skipped) = tables::choose(&planned, stored.as_ref(), &arguments.tables)?;
         let wait = arguments.wait.unwrap_or(planned.plan.settings.checkpoint_interval.max(WAIT_MIN));
-        Ok(Self { session, planner, checkpoints: location, tables, skipped, wait })
+        Ok(Self { session, planner, checkpoints: location, tables, skipped, table_check: planned.plan.table_check(), wait })
     }
 
     /// A plan whose sources and operators have not run yet.

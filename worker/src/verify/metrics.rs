@@ -22,6 +22,7 @@ pub(super) struct Metrics {
     changing: GaugeVec,
     rows: GaugeVec,
     compared: GaugeVec,
+    inconclusive: GaugeVec,
     last_success: Gauge,
     duration: Gauge,
     failures: Counter,
@@ -46,6 +47,7 @@ impl Metrics {
             changing: gauges("changing_keys", &["table"], "Keys that changed too often to be compared.")?,
             rows: gauges("rows", &["table"], "Rows of the job's result.")?,
             compared: gauges("table_compared", &["table"], "1 if the table was compared, 0 if it failed or was skipped.")?,
+            inconclusive: gauges("table_inconclusive", &["table"], "1 if it has no differences, but was not compared in full.")?,
             last_success: gauge("last_success_timestamp_seconds", "Unix time of the last verification that did not fail.")?,
             duration: gauge("duration_seconds", "How long the last verification took.")?,
             failures,
@@ -81,9 +83,11 @@ impl Metrics {
             [&self.differences, &self.changing, &self.rows].into_iter().for_each(GaugeVec::reset);
         }
         self.compared.reset();
+        self.inconclusive.reset();
         for report in reports.unwrap_or_default() {
             let table = report.name.as_str();
             self.compared.with_label_values(&[table]).set(report.failure.is_none().into());
+            self.inconclusive.with_label_values(&[table]).set((report.status() == Status::Inconclusive).into());
             if report.failure.is_none() {
                 self.rows.with_label_values(&[table]).set(report.rows as f64);
                 self.changing.with_label_values(&[table]).set(report.changing as f64);

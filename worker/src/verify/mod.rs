@@ -32,7 +32,7 @@ use self::metrics::Metrics;
 use self::report::{Status, TableReport};
 use self::session::Session;
 use crate::cli::args::{self, JobArgs};
-use crate::cli::exit::Exit;
+use crate::cli::exit::{Exit, Outcome};
 use crate::output::console::Console;
 use crate::output::progress::duration;
 use crate::output::report::Located;
@@ -49,7 +49,8 @@ Examples:
 
 The job may be running. Without --repair, nothing is changed.
 
-Exit codes: 0 no differences, 1 differences or an invalid job, 3 a table could not be compared.";
+Exit codes: 0 no differences, 1 differences or an invalid job, 3 a table could not be compared, 4 no differences, but some keys, \
+rows, columns or tables were not compared.";
 
 /// `tiderace verify`.
 #[derive(Debug, Args)]
@@ -93,10 +94,10 @@ pub(crate) struct VerifyArgs {
     listen_address: Option<IpAddr>,
 }
 
-pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
+pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
     let file = match console.read(&arguments.job) {
         Ok(file) => file,
-        Err(exit) => return exit,
+        Err(exit) => return exit.into(),
     };
     let started = Session::start(console, &file, arguments).and_then(|session| {
         let metrics = arguments.metrics_port.map(|port| Metrics::serve(arguments.listen_address, port)).transpose()?;
@@ -104,7 +105,7 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
     });
     let (session, metrics) = match started {
         Ok(started) => started,
-        Err(error) => return console.refuse_alone(error),
+        Err(error) => return console.refuse_alone(error).into(),
     };
     let mut is_first = true;
     loop {
@@ -113,7 +114,7 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
         let is_refused = job.is_err();
         let reports = job.and_then(|job| verify(&session, &job));
         if let Some(signal) = session.signal() {
-            return Exit::Interrupted(signal);
+            return Exit::Interrupted(signal).into();
         }
         metrics.iter().for_each(|metrics| metrics.record(reports.as_deref().ok(), began.elapsed()));
         let exit = match reports {
@@ -122,16 +123,16 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
                 let errors =
                     Diagnostics(errors.0.into_iter().map(|error| session.given.secrets.redact_diagnostic(error)).collect());
                 let exit = console.refuse(&Located::in_sql(&errors, &file), &errors);
-                if is_refused { exit } else { Exit::Failed }
+                Outcome::Exit(if is_refused { exit } else { Exit::Failed })
             }
         };
         // A schedule outlasts outages, but doesn't begin with a job that is invalid.
-        let is_invalid = std::mem::take(&mut is_first) && is_refused && exit == Exit::UserError;
+        let is_invalid = std::mem::take(&mut is_first) && is_refused && exit == Exit::UserError.into();
         let Some(every) = arguments.every.filter(|_| !is_invalid) else { return exit };
         let rest = every.saturating_sub(began.elapsed());
         session.say(&format!("the next verification begins in {}", duration(rest)));
         if let (Err(_), Some(signal)) = (session.sleep(rest), session.signal()) {
-            return Exit::Interrupted(signal);
+            return Exit::Interrupted(signal).into();
         }
     }
 }
@@ -140,9 +141,11 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Exit {
 fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableReport>, Diagnostics> {
     let mut reports = rounds::compare(session, job, &Vec::from_iter(0..job.tables.len()))?;
     reports.extend(job.skipped.iter().cloned());
+    add_omissions(session, job, &mut reports)?;
     report::print(session, &reports);
     let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
-    if !differing.is_empty() && job.is_stopped() {
+    let is_behind = !differing.is_empty() || reports.iter().any(|report| report.changing > 0);
+    if is_behind && job.is_stopped() {
         session.say("the job is not running, so its targets may only be behind");
     }
     if !session.arguments.repair || differing.is_empty() {
@@ -157,9 +160,9 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
         session.say(&format!("waiting {} for the job to commit the repair", duration(job.wait)));
         session.sleep(job.wait)?;
         for (at, report) in differing.iter().zip(rounds::compare(session, job, &differing)?) {
-            reports[*at] = report;
+            reports[*at] = TableReport { omissions: std::mem::take(&mut reports[*at].omissions), ..report };
         }
-        differing.retain(|at| reports[*at].status() != Status::Equal);
+        differing.retain(|at| matches!(reports[*at].status(), Status::Different | Status::Failed));
         if differing.is_empty() {
             break;
         }
@@ -167,6 +170,19 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
     session.say(if differing.is_empty() { "repaired" } else { "the repair has not taken effect yet; see the job's log" });
     report::print(session, &Vec::from_iter(repaired.iter().map(|at| reports[*at].clone())));
     Ok(reports)
+}
+
+/// Adds what the copied databases have and the job leaves out. A table that isn't copied gets a report, unless others were named.
+fn add_omissions(session: &Session<'_>, job: &VerifiedJob<'_>, reports: &mut Vec<TableReport>) -> Result<(), Diagnostic> {
+    let Some(check) = &job.table_check else { return Ok(()) };
+    for (name, omission) in check.omissions()? {
+        if let Some(report) = reports.iter_mut().find(|report| report.name == name) {
+            report.omissions.push(omission);
+        } else if session.arguments.tables.is_empty() {
+            reports.push(TableReport { omissions: vec![omission], ..TableReport::new(&name) });
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a running job got the request.
@@ -183,11 +199,15 @@ fn request_repair(session: &Session<'_>, job: &VerifiedJob<'_>, differing: &[usi
     Ok(!job.is_stopped())
 }
 
-fn exit_of(reports: &[TableReport]) -> Exit {
+fn exit_of(reports: &[TableReport]) -> Outcome {
     let has = |status: Status| reports.iter().any(|report| report.status() == status);
-    match (has(Status::Different), has(Status::Failed)) {
-        (true, _) => Exit::UserError,
-        (_, true) => Exit::Failed,
-        _ => Exit::Success,
+    if has(Status::Different) {
+        Exit::UserError.into()
+    } else if has(Status::Failed) {
+        Exit::Failed.into()
+    } else if has(Status::Inconclusive) {
+        Outcome::Inconclusive
+    } else {
+        Exit::Success.into()
     }
 }

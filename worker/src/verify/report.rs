@@ -1,7 +1,5 @@
 //! The result for a table, as text or JSON on stdout.
 
-use std::fmt::Write as _;
-
 use serde_json::{Map, Value, json};
 use tiderace_engine::error::Diagnostic;
 use tiderace_engine::sync::lock;
@@ -34,7 +32,8 @@ impl Difference {
         let (row, name) = (expected.or(found)?, |at: usize| collector.columns[at].field.name().clone());
         let mut columns = Vec::new();
         if kind == Kind::Differing {
-            let pairs = expected?.iter().zip(found?).enumerate().filter(|(_, (expected, found))| expected != found);
+            // The expected row is unknown if the source has changed it again.
+            let pairs = expected.into_iter().flatten().zip(found?).enumerate().filter(|(_, (expected, found))| expected != found);
             columns.extend(pairs.map(|(at, (expected, found))| (name(at), expected.text.clone(), found.text.clone())));
         }
         let key = collector.key.iter().map(|at| (name(*at), row[*at].text.clone())).collect();
@@ -71,6 +70,8 @@ pub(super) enum Status {
     Different,
     Failed,
     Skipped,
+    /// No difference was found, but not everything was compared.
+    Inconclusive,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,10 +81,16 @@ pub(super) struct TableReport {
     pub rows: u64,
     /// By [`Kind`].
     pub counts: [u64; 3],
-    /// Keys that never were right, but never stayed the same either.
+    /// Keys that never were right, but kept changing in the target.
     pub changing: u64,
+    /// Keys that are in several partitions of a topic, so that their last record is unknown.
+    pub unordered: u64,
+    /// The rows that `on_error` has kept from the job's result.
+    pub rejected: u64,
+    /// What a copied database has, and the job leaves out.
+    pub omissions: Vec<String>,
     pub shown: Vec<Difference>,
-    /// What was not compared.
+    /// The limits of the comparison that the job or the target sets.
     pub notes: Vec<String>,
     /// Why there is no result.
     pub failure: Option<String>,
@@ -102,38 +109,49 @@ impl TableReport {
 
     pub fn status(&self) -> Status {
         match (&self.failure, self.counts) {
-            (Some(_), _) if self.is_skipped => Status::Skipped,
-            (Some(_), _) => Status::Failed,
+            (Some(_), _) if !self.is_skipped => Status::Failed,
+            (_, [0, 0, 0]) if !self.gaps().is_empty() => Status::Inconclusive,
+            (Some(_), _) => Status::Skipped,
             (None, [0, 0, 0]) => Status::Equal,
             (None, _) => Status::Different,
         }
     }
 
+    /// What should have been compared, and was not.
+    fn gaps(&self) -> Vec<String> {
+        let counts = [
+            (self.changing, "key", "kept changing, and never matched"),
+            (self.unordered, "key", "in several partitions cannot be compared"),
+            (self.rejected, "row", "rejected by on_error, and so left out of the target"),
+        ];
+        let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
+        counts.map(|(count, noun, why)| format!("{} {why}", counted(count, noun))).chain(self.omissions.iter().cloned()).collect()
+    }
+
     fn text(&self) -> String {
         let (rows, reason) = (counted(self.rows, "row"), self.failure.as_deref().unwrap_or_default());
         let counts = Kind::ALL.map(|kind| format!("{} {}", grouped(self.counts[kind as usize]), kind.name())).join(", ");
-        let mut summary = match self.status() {
+        let summary = match self.status() {
             Status::Equal => format!("no differences in {rows}"),
             Status::Different => format!("{counts} of {rows}"),
             Status::Failed => format!("failed: {reason}"),
             Status::Skipped => format!("skipped, because {reason}"),
+            Status::Inconclusive => format!("inconclusive after reading {rows}"),
         };
-        if self.changing > 0 && self.failure.is_none() {
-            let _infallible = write!(summary, "; {} kept changing", counted(self.changing, "key"));
-        }
         let hidden = self.counts.iter().sum::<u64>() - self.shown.len() as u64;
         let more = (hidden > 0 && !self.shown.is_empty()).then(|| format!("and {} more", grouped(hidden)));
-        let details = self.shown.iter().map(Difference::text).chain(more).chain(self.notes.iter().cloned());
+        let details = self.shown.iter().map(Difference::text).chain(more).chain(self.gaps()).chain(self.notes.iter().cloned());
         let lines = std::iter::once(format!("{}: {summary}", self.name)).chain(details.map(|line| format!("  {line}")));
         lines.map(|line| shown(&line, usize::MAX) + "\n").collect()
     }
 
     fn json(&self) -> String {
         let [missing, extra, differing] = self.counts;
-        let status = ["equal", "different", "failed", "skipped"][self.status() as usize];
+        let status = ["equal", "different", "failed", "skipped", "inconclusive"][self.status() as usize];
         let summary = json!({
             "event": "table", "table": self.name, "status": status, "reason": self.failure, "rows": self.rows,
             "missing": missing, "extra": extra, "differing": differing, "changing": self.changing, "notes": self.notes,
+            "unordered": self.unordered, "rejected": self.rejected, "omissions": self.omissions,
         });
         self.shown
             .iter()

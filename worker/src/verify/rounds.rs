@@ -18,7 +18,7 @@ use super::sorter::Sorter;
 use super::target::Target;
 use crate::output::progress::{counted, duration};
 
-/// For how many rounds a key must stay the same. A key that flips between two values does so by chance in one round of four,
+/// For how many rounds a key's target must stay the same. A key that flips between two values does so by chance in one round of four,
 /// so tables that change need more.
 const STABLE_ROUNDS_AT_REST: u64 = 3;
 const STABLE_ROUNDS_UNDER_LOAD: u64 = 8;
@@ -92,7 +92,10 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         let sorter = Arc::new(Mutex::new(Sorter::new(session.sorter_bytes())));
         let open = targets.iter().enumerate().filter_map(|(at, target)| Some((at, target.as_ref()?)));
         let open = Vec::from_iter(open.map(|(at, target)| (target, collector(at, target, &sorter, &wanted[at]))));
-        expected::read(session, job, &Vec::from_iter(open.iter().map(|(target, collector)| (target.table, collector))))?;
+        let tables = Vec::from_iter(open.iter().map(|(target, collector)| (target.table, collector)));
+        for (table, rows) in expected::read(session, job, &tables)? {
+            reports[table].rejected = rows;
+        }
         let mut scopes = vec![Scope::None; chosen.len()];
         for (at, (target, collector)) in open.iter().enumerate() {
             session.tick(|| format!("read {at} of {}", counted(open.len() as u64, "target")))?;
@@ -114,6 +117,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         let (found, mut next) = (suspects.insert(found), patience.after(&totals, &scopes));
         for (_, Collector { table, .. }) in &open {
             reports[*table].rows = totals[*table].rows;
+            reports[*table].unordered = totals[*table].unordered;
         }
         if next == Next::Round {
             let keys = counted(totals.iter().map(|totals| totals.suspects).sum(), "key");

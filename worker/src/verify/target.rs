@@ -80,7 +80,11 @@ impl<'t> Target<'t> {
         let columns =
             self.left_out.iter().map(|name| format!("column `{name}` is not compared, as the target may change its values"));
         let extra = "extra keys are not reported, as a source starts within its log";
-        columns.chain((self.table.scope == Scope::ExpectedKeys).then(|| extra.to_owned())).collect()
+        let listed = "it is compared with the job's checkpoint, not with the sources";
+        let mut notes = Vec::from_iter(columns);
+        notes.extend((self.table.scope == Scope::ExpectedKeys).then(|| extra.to_owned()));
+        notes.extend((!self.table.is_recomputed).then(|| listed.to_owned()));
+        notes
     }
 
     fn source(&self) -> Result<SourceRef> {

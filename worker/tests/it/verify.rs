@@ -127,13 +127,56 @@ fn a_copied_database_is_compared_with_its_source() {
     let mut job = site.start("run job.sql --checkpoint-dir state");
     job.until("equal tables", || command(&site, &["verify", "job.sql", "--wait", "1ms"]).exit == 0);
     job.stop();
-    server.run("sql", "DELETE FROM b WHERE id = 1; UPDATE b SET n = 2.0; INSERT INTO b VALUES (3); CREATE TABLE c (id int)");
     let flags = "--checkpoint-dir state --wait 1ms";
-    assert_eq!(summary(&verify(&site, flags, 1)), ["ice.copy.a equal 0 0 0", "ice.copy.b different 1 1 1"]);
+    server.run(
+        "sql",
+        "CREATE TABLE c (id int); CREATE TABLE d (id int PRIMARY KEY);
+         ALTER TABLE a ALTER id TYPE bigint, ADD more int, ADD twice int GENERATED ALWAYS AS (id * 2) STORED",
+    );
+    let omissions = Value::from_iter(verify(&site, flags, 4).iter().map(|line| line["omissions"].clone()));
+    let of_a = [
+        "column `twice` is not copied: the job cannot read it",
+        "column `id` is now BIGINT, but the job reads it as INT",
+        "column `more` is not copied: the job has not taken it up",
+    ];
+    let of_c = ["table `pg.tiderace.c` is not copied: it has no primary key"];
+    assert_eq!(omissions, json!([of_a, [], of_c, ["table `pg.tiderace.d` is not copied: the job has not taken it up"]]));
+    assert_eq!(summary(&verify(&site, &format!("b {flags}"), 0)), ["ice.copy.b equal 0 0 0"]);
+
+    server.run("sql", "DELETE FROM b WHERE id = 1; UPDATE b SET n = 2.0; INSERT INTO b VALUES (3); DROP TABLE c, d");
+    assert_eq!(summary(&verify(&site, flags, 1)), ["ice.copy.a inconclusive 0 0 0", "ice.copy.b different 1 1 1"]);
     assert_refused(
         &command(&site, &Vec::from_iter(format!("verify job.sql b --repair {flags}").split(' '))),
         "at its next start",
     );
+}
+
+#[test]
+fn neither_rejected_rows_nor_a_stopped_job_pass() {
+    let (server, site) = (Server::start(), Site::new());
+    server.run(
+        "sql",
+        "CREATE TABLE t (id int PRIMARY KEY, n bigint); ALTER TABLE t REPLICA IDENTITY FULL; CREATE TABLE enough ();
+         INSERT INTO t VALUES (1, 0), (2, 5000000000); CREATE TABLE copy (LIKE t INCLUDING ALL)",
+    );
+    let tables =
+        captured(&server, "t", "id INT, n INT") + &target(&server, "copy", "id INT, n INT, PRIMARY KEY (id) NOT ENFORCED");
+    let statements = format!("SET 'on_error' = 'skip'; {tables} INSERT INTO copy SELECT * FROM t;");
+    let job = start(&site, &server, &statements, "count(*) = 1 FROM copy");
+    let lines = verify(&site, "--wait 1ms", 4);
+    assert_eq!((summary(&lines).concat().as_str(), &lines[0]["rejected"]), ("copy inconclusive 0 0 0", &json!(1)));
+
+    job.stop();
+    server.run("sql", "DELETE FROM t WHERE id = 2; UPDATE t SET n = 1");
+    let load = server.spawn(
+        "sql",
+        "DO $$ BEGIN WHILE NOT EXISTS (TABLE enough) LOOP UPDATE t SET n = n + 1; COMMIT; PERFORM pg_sleep(0.005); END LOOP; END $$",
+    );
+    crate::savepoints::until("the load", || server.run("sql", "SELECT n > 1 FROM t") == "t");
+    let lines = verify(&site, "--wait 10ms", 1);
+    server.run("sql", "INSERT INTO enough DEFAULT VALUES");
+    assert!(load.wait_with_output().unwrap().status.success());
+    assert_eq!((summary(&lines).concat().as_str(), &lines[0]["key"]["id"]), ("copy different 0 0 1", &json!("1")));
 }
 
 #[test]
@@ -194,10 +237,12 @@ fn under_load_only_real_damage_is_reported() {
     );
     crate::savepoints::until("the load", || server.run("sql", "SELECT count(*) > 1000 FROM copy") == "t");
     server.run("sql", "UPDATE copy SET n = -1 WHERE id = 900");
-    let lines = verify(&site, "--wait 500ms", 1);
+    let lines = verify(&site, "--checkpoint-dir state --wait 500ms", 1);
     server.run("sql", "INSERT INTO enough DEFAULT VALUES");
     assert!(load.wait_with_output().unwrap().status.success());
-    assert_eq!(summary(&lines), ["copy different 0 0 1", "lake equal 0 0 0"][..1 + usize::from(cfg!(feature = "full"))]);
+    // By chance, each busy key may match in some round.
+    let lake = if lines[lines.len() - 1]["changing"] == 0 { "lake equal 0 0 0" } else { "lake inconclusive 0 0 0" };
+    assert_eq!(summary(&lines), ["copy different 0 0 1", lake][..1 + usize::from(cfg!(feature = "full"))]);
     assert!(lines[0]["key"]["id"] == "900" && lines[1]["changing"] != 0, "{lines:?}");
 }
 

@@ -1,4 +1,5 @@
 //! `CREATE DATABASE target AS DATABASE source`. See `docs/design/databases.md`.
 
+mod omissions;
 pub(crate) mod statement;
 pub(crate) mod tables;

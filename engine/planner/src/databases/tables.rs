@@ -124,7 +124,7 @@ impl DatabaseCopy {
             BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
         listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
         for table in listed {
-            let name = table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name));
+            let name = name_in_target(&table);
             existing.insert(name.clone());
             if !self.includes(&table.full_name()) {
                 continue;
@@ -221,7 +221,7 @@ impl DatabaseCopy {
         Err(Diagnostic::new(Code::CaptureNotSetUp, message).at(self.span).hint(hint))
     }
 
-    fn copied(&self, table: ListedTable) -> CopiedTable {
+    pub(super) fn copied(&self, table: ListedTable) -> CopiedTable {
         let (name, ListedTable { description, options, .. }) = (table.full_name(), table);
         let columns = description.schema.fields().iter().map(|field| {
             let digits = time_digits(field).map(|digits| format!("({digits})")).unwrap_or_default();
@@ -297,8 +297,12 @@ impl DatabaseCopy {
     }
 }
 
+pub(super) fn name_in_target(table: &ListedTable) -> String {
+    table.namespace.as_ref().map_or_else(|| table.name.clone(), |schema| format!("{schema}_{}", table.name))
+}
+
 /// Why a table can't be copied.
-fn obstacle(table: &ListedTable) -> Option<&str> {
+pub(super) fn obstacle(table: &ListedTable) -> Option<&str> {
     let (description, columns) = (&table.description, table.description.schema.fields());
     if description.primary_key.is_empty() {
         Some("it has no primary key")

@@ -33,6 +33,18 @@ impl TableCheck {
         self.change_assuming(TableChange::Rewritten)
     }
 
+    /// The tables and columns that the databases have now and the job leaves out, each as its target's name and a sentence. Does I/O.
+    #[doc(hidden)]
+    pub fn omissions(&self) -> Result<Vec<(String, String)>> {
+        let mut omissions = Vec::new();
+        for copy in &self.copies {
+            if let Some(database) = self.databases.get(&copy.key()) {
+                omissions.extend(copy.omissions(database, list(copy, &self.secrets)?));
+            }
+        }
+        Ok(omissions)
+    }
+
     /// Only a start asks for the history of tables.
     fn change_assuming(&self, history: TableChange) -> Result<Option<String>> {
         let ask = |tables: Vec<(&str, Vec<&str>)>| {

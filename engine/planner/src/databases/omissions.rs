@@ -1,0 +1,48 @@
+//! What a source has now, and its copy leaves out.
+
+use super::statement::DatabaseCopy;
+use super::tables::{CopiedDatabase, CopiedTable, Stage, name_in_target, obstacle};
+use crate::connect::ListedTable;
+
+impl DatabaseCopy {
+    /// For each omission, the target's name in the job and a sentence. Tables that the statement excludes are none.
+    pub(crate) fn omissions(&self, database: &CopiedDatabase, listed: Vec<ListedTable>) -> Vec<(String, String)> {
+        let mut omissions = Vec::new();
+        for table in listed.into_iter().filter(|table| self.includes(&table.full_name())) {
+            let name = name_in_target(&table);
+            let copied = database.tables.get(&name).filter(|copied| copied.stage == Stage::Copied && copied.is_of(&table));
+            let sentences = match copied {
+                Some(copied) => self.omitted_columns(copied, table),
+                None => {
+                    let why = obstacle(&table).unwrap_or("the job has not taken it up");
+                    vec![format!("table `{}` is not copied: {why}", self.source.of(&table.full_name()))]
+                }
+            };
+            omissions.extend(sentences.into_iter().map(|sentence| (self.target.of(&name), sentence)));
+        }
+        omissions
+    }
+
+    fn omitted_columns(&self, copied: &CopiedTable, table: ListedTable) -> Vec<String> {
+        let unsupported = table.description.unsupported.iter();
+        let mut sentences =
+            Vec::from_iter(unsupported.map(|name| format!("column `{name}` is not copied: the job cannot read it")));
+        for (name, kind) in self.copied(table).columns {
+            match copied.columns.iter().find(|(known, _)| *known == name) {
+                None => sentences.push(format!("column `{name}` is not copied: the job has not taken it up")),
+                Some((_, known)) if *known != kind => {
+                    sentences.push(format!("column `{name}` is now {kind}, but the job reads it as {known}"));
+                }
+                Some(_) => {}
+            }
+        }
+        sentences
+    }
+}
+
+impl CopiedTable {
+    /// Tables of two schemas may have one name in the target.
+    fn is_of(&self, table: &ListedTable) -> bool {
+        table.options.iter().filter(|(key, _)| key.ends_with("-name")).all(|option| self.options.contains(option))
+    }
+}
