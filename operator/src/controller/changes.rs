@@ -3,12 +3,13 @@
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::Api;
 use tiderace_crds::admin::v1::StartOrder;
+use tiderace_crds::include;
 use tiderace_crds::v1alpha1::{OrderStage, StreamingJobStatus, UpgradeMode};
 
 use crate::controller::context::Context;
 use crate::controller::decide::{
     ChangeFacts, ClaimFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot,
-    final_snapshot_name, upgrade_mode, wants_restore,
+    final_snapshot_name, state_owner, upgrade_mode, wants_restore,
 };
 use crate::controller::execute::{ExecuteError, at, gone, only};
 use crate::controller::observe::Observation;
@@ -55,6 +56,32 @@ impl Context {
             may_hold_output,
             ..ChangeFacts::default()
         })
+    }
+
+    /// See [`ChangeFacts::changed_include`]. `manifest` is the manifest's revision, with its statements.
+    pub(crate) async fn changed_include(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        manifest: Option<(&str, &str)>,
+    ) -> Result<Option<String>, kube::Error> {
+        let Some(((revision, statements), owner)) = manifest.zip(state_owner(&job.spec, status)) else { return Ok(None) };
+        if owner == revision || job.spec.sql_include.is_empty() {
+            return Ok(None);
+        }
+        let (parts, _) = include::split(statements);
+        let before = match self.read_revision(job, owner).await {
+            Ok((_, before)) => before,
+            Err(ExecuteError::Kube { error, .. }) => return Err(*error),
+            // Any of them may have changed.
+            Err(_) => return Ok(parts.first().map(|(name, _)| (*name).to_owned())),
+        };
+
+        let (earlier, _) = include::split(&before);
+        let changed = parts.into_iter().find(|(name, range)| {
+            earlier.iter().any(|(old_name, old_range)| old_name == name && before[old_range.clone()] != statements[range.clone()])
+        });
+        Ok(changed.map(|(name, _)| name.to_owned()))
     }
 
     /// Whether a revision with more workers than the job has now could have written files to their volumes.

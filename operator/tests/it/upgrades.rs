@@ -179,6 +179,64 @@ async fn a_change_that_drops_state_waits_for_consent_to_its_revision() {
     }
 }
 
+fn share(world: &World, name: &str, text: &str) {
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a.sql": text}});
+    world.server.apply("configmaps", map);
+}
+
+fn including(name: &str) -> Value {
+    json!({"sql": {"include": [{"name": name, "key": "a.sql"}], "inline": "SELECT 3"}})
+}
+
+/// Changes the included statements, and waits until they run.
+async fn apply_shared(world: &mut World, text: &str) {
+    let before = status(world)["deployed"]["revision"].clone();
+    share(world, "team", text);
+    world.until("the new statements run", |server| job(server)["status"]["deployed"]["revision"] != before).await;
+    apply(world, json!({})).await;
+}
+
+#[tokio::test]
+async fn an_edit_of_an_include_drops_state_only_if_the_manifest_agrees() {
+    for default_mode in [None, Some(UpgradeMode::Stateless)] {
+        let mut world = new_world();
+        let context = std::sync::Arc::into_inner(world.context).unwrap();
+        world.context = context.with_default_upgrade_mode(default_mode).into();
+        share(&world, "team", FIRST);
+        start(&mut world, including("team")).await;
+        apply_shared(&mut world, FITTING).await;
+        assert_eq!(lineage(&world), 1);
+
+        let pods = pod_uids(&world.server);
+        share(&world, "team", OTHER);
+        let message = until_stalled(&mut world, "StateWouldBeDropped").await;
+        assert!(message.contains("the included team/a.sql"), "{message}");
+
+        // Another change of the manifest is no consent.
+        world.change(json!({"resources": {"memory": "2Gi"}}));
+        world.passes(20).await;
+        let message = until_stalled(&mut world, "StateWouldBeDropped").await;
+        assert_eq!((lineage(&world), pod_uids(&world.server)), (1, pods));
+
+        apply(&mut world, json!({"upgrade": {"allowDroppedState": message.rsplit(' ').next().unwrap()}})).await;
+        assert_eq!(lineage(&world), 2);
+
+        share(&world, "next", "SELECT 1 GROUP BY c");
+        apply(&mut world, including("next")).await;
+        assert_eq!(lineage(&world), 3, "the manifest has chosen other statements");
+    }
+}
+
+#[tokio::test]
+async fn a_stateless_job_follows_an_edit_of_an_include() {
+    let mut world = new_world();
+    share(&world, "team", FIRST);
+    world.change(mode("Stateless"));
+    start(&mut world, including("team")).await;
+    apply_shared(&mut world, OTHER).await;
+    assert_eq!(lineage(&world), 2);
+}
+
 #[tokio::test]
 async fn the_default_mode_applies_only_to_jobs_that_can_keep_state() {
     let with_default = |mut world: World| {

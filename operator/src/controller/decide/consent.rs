@@ -67,8 +67,10 @@ impl Pass<'_> {
             && !allows_dropping(&self.job.spec, &revision)
             && let Some(what) = self.foreseen_loss(&revision, &image)
         {
+            let include = self.observed.change.changed_include.as_ref();
+            let of_include = include.map(|name| format!(" of the included {name}")).unwrap_or_default();
             let message = format!(
-                "the change is not applied, because it would drop state: {what}. Revert it, or set \
+                "the change{of_include} is not applied, because it would drop state: {what}. Revert it, or set \
                  spec.upgrade.allowDroppedState to {revision}"
             );
             return Verdict::Refused(Reason::new("StateWouldBeDropped", message));

@@ -33,6 +33,8 @@ pub struct ChangeFacts {
     pub(crate) may_hold_output: bool,
     /// Whether the manifest differs from the deployed revision only in its size.
     pub(crate) is_rescale: bool,
+    /// An included key whose text differs from that with which the state was written, as `NAME/KEY`.
+    pub(crate) changed_include: Option<String>,
     /// Around a rescale in place, the replies of the pods that are not workers: spares, and those that only hand over their state.
     pub(crate) other_pods: Replies,
 }
@@ -148,7 +150,10 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
 
 impl Pass<'_> {
     pub(super) fn mode(&self) -> Option<UpgradeMode> {
-        upgrade_mode(&self.job.spec, &self.status, self.observed.change.default_mode)
+        let ChangeFacts { default_mode, changed_include, .. } = &self.observed.change;
+        // Others can edit an included ConfigMap, so only the job's own manifest may let that drop its state.
+        let is_protected = changed_include.is_some() && matches!(default_mode, None | Some(UpgradeMode::Stateless));
+        upgrade_mode(&self.job.spec, &self.status, if is_protected { Some(UpgradeMode::LastState) } else { *default_mode })
     }
 
     pub(super) fn policy(&self, revision: &str, restores: bool) -> StatePolicy {

@@ -303,7 +303,8 @@ impl Context {
         };
         self.find_lost_nodes(job, status, &mut observed).await;
         let change = self.observe_change(job, status, &observed, template_order).await?;
-        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), other_pods, ..change };
+        let changed_include = self.changed_include(job, status, revision.as_deref().zip(statements.as_deref())).await?;
+        observed.change = ChangeFacts { is_rescale: kept_image.is_some(), changed_include, other_pods, ..change };
         Ok(Observation {
             observed,
             has_orphans,
