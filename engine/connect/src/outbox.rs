@@ -95,6 +95,27 @@ impl Outbox {
         pieces.filter(|piece| folder.join(piece.file).exists()).map(|piece| piece.records).sum()
     }
 
+    /// Fails unless the files of the pieces are in `folder`. Pieces that name no such file are ignored.
+    #[doc(hidden)]
+    pub fn check_present(folder: &Path, pieces: &[String]) -> Result<()> {
+        let outbox = Self { folder: folder.to_owned() };
+        for piece in pieces.iter().filter_map(|piece| Piece::parse(piece)) {
+            if !folder.join(piece.file).try_exists().map_err(|error| outbox.failed(&error))? {
+                return Err(outbox.damaged(piece.file, "the file is missing"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails unless those of the pieces that an [`OutboxWriter`] has prepared can be read from `folder`.
+    #[doc(hidden)]
+    pub fn check_content(folder: &Path, pieces: &[String]) -> Result<()> {
+        let outbox = Self { folder: folder.to_owned() };
+        // A piece with more fields is in its sink's own format.
+        let own = pieces.iter().filter(|piece| piece.split(':').count() == 3);
+        own.filter_map(|piece| Piece::parse(piece)).try_for_each(|piece| outbox.read_piece(&piece, &mut |_| Ok(())))
+    }
+
     /// Calls `each` with the records of the pieces, in order.
     pub fn read(&self, pieces: &[String], each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         pieces.iter().try_for_each(|name| match Piece::parse(name) {
@@ -236,6 +257,10 @@ impl OutboxWriter {
             let Some((name, file)) = this.file.take() else { return Ok(Vec::new()) };
             file.sync_all()?;
             sync_directory(&this.outbox.folder)?;
+            // Writes to a file that was removed succeed. Until a checkpoint names it, its rows can be computed again.
+            if !this.outbox.folder.join(&name).metadata().is_ok_and(|found| found.len() == this.bytes) {
+                return Err(io::Error::other(format!("{name} was removed or changed while it was written")));
+            }
             Ok(vec![format!("{name}:{}:{}", std::mem::take(&mut this.records), this.bytes)])
         })
     }
@@ -269,5 +294,33 @@ impl OutboxWriter {
         self.block.clear();
         self.file = Some((name, file));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn a_piece_that_is_removed_or_damaged_before_its_checkpoint_is_noticed() {
+        let folder = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(folder.path()).unwrap();
+        let mut writer = outbox.writer();
+        writer.append(&[b"a row"]).unwrap();
+        let pieces = [writer.prepare().unwrap(), vec![SinkCapabilities::REPLACE_ROWS.to_owned()]].concat();
+        Outbox::check_content(folder.path(), &pieces).unwrap();
+
+        let file = folder.path().join(&outbox.names().unwrap()[0]);
+        let mut content = fs::read(&file).unwrap();
+        *content.last_mut().unwrap() ^= 1;
+        fs::write(&file, content).unwrap();
+        Outbox::check_present(folder.path(), &pieces).unwrap();
+        assert_eq!(Outbox::check_content(folder.path(), &pieces).unwrap_err().code, Code::CheckpointDamaged);
+
+        writer.append(&[&vec![1; BLOCK_BYTES]]).unwrap();
+        outbox.clear().unwrap();
+        assert_eq!(Outbox::check_present(folder.path(), &pieces).unwrap_err().code, Code::CheckpointDamaged);
+        assert_eq!(writer.prepare().unwrap_err().code, Code::CheckpointFailed);
     }
 }

@@ -6,7 +6,7 @@ pub use tiderace_protocol::{Outcome, StopReason};
 pub use crate::checkpoint::{CheckpointLocation, StoredJob, StoredJobs};
 pub use crate::checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
 #[doc(hidden)]
-pub use crate::checkpoint::{CompletedCheckpoint, CopyScope, Standbys, WarmState, positions};
+pub use crate::checkpoint::{CompletedCheckpoint, CopyScope, Standbys, WarmState, intact_bytes, positions};
 pub use crate::cluster::{NetworkStats, Worker};
 pub use crate::cores::env;
 #[doc(hidden)]

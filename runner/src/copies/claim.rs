@@ -9,7 +9,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use super::link::{Link, Outcome, Trouble};
 use super::message::{Batch, Operation, Record};
 use super::register::{self, Finding, Survey};
-use super::tree::{Digests, Layout, fingerprint};
+use super::tree::{Digests, Kind, Layout, fingerprint};
 use super::upload::Upload;
 use crate::workers_text;
 
@@ -65,6 +65,11 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     if let Plan::Wait(what) = plan(link, &survey, own)? {
         return Ok(Err(what));
     }
+    // A run finds damage to its tables itself, before it copies anything.
+    let is_checked =
+        |path: &str| own == Own::Suspect || Kind::of(path) != Kind::Data || link.copies.settings.layout.is_irreplaceable(path);
+    link.copies.check(link.seat, &is_checked).map_err(Trouble::Failed)?;
+
     let link = &Link { generation: survey.next_generation(link.ordinal()), ..*link };
     let survey = Survey::take(link, Operation::Promise)?;
     let (sources, mut current) = match plan(link, &survey, own)? {
@@ -73,7 +78,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     };
     let mut fetched = Ok(());
     for source in sources {
-        fetched = if source == link.ordinal() { Ok(()) } else { fetch(link, source, own) };
+        fetched = if source == link.ordinal() { Ok(()) } else { copy_from(link, source, false) };
         if !matches!(fetched, Err(Trouble::Peer(_) | Trouble::InUse | Trouble::Changed)) {
             break;
         }
@@ -117,15 +122,25 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
     // The furthest, as any other may be a volume that was restored from a backup.
     let is_suspect = |worker: usize| worker == ordinal && own == Own::Suspect;
     sources.sort_by_key(|worker| (is_suspect(*worker), Reverse(survey.answers[worker].position), *worker != ordinal));
+    let damage = survey.answers.get(&ordinal).and_then(|standing| standing.damage.as_ref());
     match (sources.is_empty(), current.is_empty()) {
         (false, _) => Ok(Plan::Use(sources, current)),
         (true, false) => {
             Ok(Plan::Wait(format!("the state of worker {seat}, which is only on {}", workers_text(&Vec::from_iter(current)))))
         }
-        (true, true) => {
-            let workers = workers_text(&Vec::from_iter(record.current.iter().copied()));
-            lost(&format!("it was on {workers}, and is missing or damaged there"))
-        }
+        (true, true) => match damage.filter(|_| record.current.contains(&ordinal)) {
+            // A run could take the damage for an interrupted write, and lose acknowledged rows.
+            Some(path) if Kind::of(path) == Kind::Log && own != Own::LastResort => {
+                let file = link.copies.settings.layout.root.join(path);
+                Err(Trouble::Damaged(link.copies.path_of(seat, &file)))
+            }
+            // The run may not need the file, and otherwise names it.
+            Some(_) => as_it_is(),
+            None => {
+                let workers = workers_text(&Vec::from_iter(record.current.iter().copied()));
+                lost(&format!("it was on {workers}, and is missing or damaged there"))
+            }
+        },
     }
 }
 
@@ -139,13 +154,6 @@ fn lost(seat: usize, why: &str) -> Diagnostic {
         .hint("nothing was changed; attach the original volumes again, or restore the job from a snapshot")
 }
 
-fn fetch(link: &Link<'_>, source: usize, own: Own) -> Outcome<()> {
-    if own == Own::Suspect {
-        link.copies.forget_digests(link.seat);
-    }
-    copy_from(link, source, false)
-}
-
 /// Makes this worker's copy equal to that of `source`, or only adds its metadata. The copy then doesn't count as whole.
 pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) -> Outcome<()> {
     let (mut theirs, ordinal) = (link.list(source, is_metadata_only)?, link.ordinal());
@@ -155,7 +163,8 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
     link.call(ordinal, Operation::Unstage, &[])?;
     let ours = link.list(ordinal, is_metadata_only)?;
-    let mut batch = Batch { base: link.copies.standing(link.seat).position, clears_staged: true, ..Batch::default() };
+    let base = link.copies.standing(link.seat).position;
+    let mut batch = Batch { base, log_lengths: theirs.log_lengths, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {
         batch.position = Some((link.generation, 0));
         batch.removals = ours.files.keys().filter(|path| !theirs.files.contains_key(*path)).cloned().collect();

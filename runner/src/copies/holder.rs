@@ -16,6 +16,7 @@ use tiderace_base::sync::lock;
 use tiderace_runtime::runtime::{CopyScope, Standbys};
 
 use super::claim::{self, Claimed, Own};
+use super::integrity::{LogLengths, examine};
 use super::link::{Link, Outcome, POLL_INTERVAL, Transport, Trouble};
 use super::message::{Batch, CONTENT_BYTES_MAX, Operation, Position, Record};
 use super::repair::{self, Repairs};
@@ -48,6 +49,7 @@ pub(super) struct Holder {
     generation: u64,
     layout: Layout,
     digests: Mutex<Digests>,
+    lengths: LogLengths,
     /// `None` while a thread has it. Not a plain mutex, as a wait for it must end with the run.
     state: Mutex<Option<State>>,
     returned: Condvar,
@@ -106,6 +108,7 @@ impl Claim {
             generation: record.generation,
             layout,
             digests: Mutex::new(digests),
+            lengths: LogLengths::of(&copies.settings.folder_of(seat)),
             state: Mutex::new(Some(State {
                 record,
                 is_recorded: true,
@@ -236,6 +239,9 @@ impl Holder {
         let mut batch = Batch { base: view.position, clears_staged: staged.is_some(), ..Batch::default() };
         for (path, file) in found.iter().filter(|(path, _)| staged.is_some() || Kind::of(path) != Kind::Data) {
             if !self.has(view, path, file)? {
+                if Kind::of(path) == Kind::Log {
+                    batch.log_lengths.insert(path.clone(), self.lengths.get(path, file.inode));
+                }
                 let earlier = staged.and_then(|staged| staged.get(path)).filter(|(known, ..)| known == file).cloned();
                 let (sent, number, digest) = earlier.map_or_else(|| self.send(&mut upload, path, file, &|_| {}), Ok)?;
                 batch.puts.insert(path.clone(), (number, digest));
@@ -369,6 +375,9 @@ impl Holder {
 
     fn copy_range(&self, link: &Link<'_>, path: &str, range: &Range<u64>) -> Outcome<()> {
         let mut state = self.turn(link)?;
+        if let Ok((file, _)) = self.open(path) {
+            self.lengths.note_write(path, &file, range);
+        }
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let (file, found) = self.open(path)?;
             if is_listed || !self.has(view, path, &found)? {
@@ -392,15 +401,27 @@ impl Holder {
     }
 
     fn digest(&self, path: &str, file: &Found) -> Outcome<Digest> {
-        if let Some(known) = lock(&self.digests).get(path, file) {
-            return Ok(known);
+        let known = lock(&self.digests).get(path, file);
+        known.map_or_else(|| self.verify(path, file), Ok)
+    }
+
+    /// Reads a file, and returns its digest unless it is damaged.
+    fn verify(&self, path: &str, listed: &Found) -> Outcome<Digest> {
+        let file = examine(&self.layout.root, path, &self.lengths).map_err(|error| self.cannot_read(error))?;
+        let mut digests = lock(&self.digests);
+        if !file.is_intact || digests.contradicts(path, &file.found, file.digest) {
+            return Err(Trouble::Damaged(self.layout.root.join(path)));
         }
-        let digest = Digest::of_file(&self.layout.root.join(path), &|_| Ok(())).map_err(|error| self.cannot_read(error))?;
-        lock(&self.digests).insert(path, file, digest);
-        Ok(digest)
+        digests.insert(path, &Found { is_sealed: listed.is_sealed, ..file.found }, file.digest);
+        Ok(file.digest)
     }
 
     fn send(&self, upload: &mut Upload<'_>, path: &str, listed: &Found, pace: &dyn Fn(usize)) -> Outcome<(Found, u64, Digest)> {
+        // Data is too large to read twice, and is checked against its digest below.
+        if Kind::of(path) != Kind::Data {
+            self.verify(path, listed)?;
+        }
+
         let (file, opened) = self.open(path)?;
         let found = Found { is_sealed: listed.is_sealed, ..opened };
         let (number, digest) = upload.add(found.bytes, |offset, bytes| {
@@ -409,8 +430,8 @@ impl Holder {
         })?;
         let is_unchanged = file.metadata().is_ok_and(|now| Found::of(&now).stamp == found.stamp);
         let mut digests = lock(&self.digests);
-        if is_unchanged && digests.get(path, &found).is_some_and(|known| known != digest) {
-            return Err(Trouble::Peer(format!("{path} is damaged on worker {}", self.copies.settings.ordinal)));
+        if is_unchanged && digests.contradicts(path, &found, digest) {
+            return Err(Trouble::Damaged(self.layout.root.join(path)));
         }
         digests.insert(path, &found, digest);
         Ok((found, number, digest))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,8 @@ pub(super) enum Trouble {
     InUse,
     /// A file has changed while it was read.
     Changed,
+    /// This file is damaged here.
+    Damaged(PathBuf),
     /// Another process has claimed the seat.
     Superseded,
     Cancelled,
@@ -67,6 +70,7 @@ impl Trouble {
     pub fn diagnostic(self, seat: usize) -> Diagnostic {
         let reason = match self {
             Self::Failed(error) => return error,
+            Self::Damaged(file) => return damaged(&file),
             Self::Peer(reason) => reason,
             Self::InUse | Self::Superseded => "another process has taken over".to_owned(),
             Self::Changed => "its files keep changing".to_owned(),
@@ -75,6 +79,11 @@ impl Trouble {
         Diagnostic::new(Code::RunInterrupted, format!("cannot copy the state of worker {seat}: {reason}"))
             .hint("the job resumes from its last checkpoint")
     }
+}
+
+fn damaged(file: &Path) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointDamaged, format!("{} is damaged", file.display()))
+        .hint("start the worker again, which fetches the file if another has a current copy; otherwise restore it from a backup")
 }
 
 impl Link<'_> {

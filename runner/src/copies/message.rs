@@ -45,6 +45,8 @@ pub(super) struct Standing {
     pub record: Option<Record>,
     /// `None` unless its copy is whole.
     pub position: Option<Position>,
+    /// The file that keeps the copy of an earlier holder from being whole.
+    pub damage: Option<String>,
     /// It has files of the seat, if only outdated ones.
     pub has_files: bool,
     /// It runs the seat.
@@ -113,6 +115,9 @@ pub(super) struct Batch {
     pub position: Option<Position>,
     /// The staged file for each path.
     pub puts: BTreeMap<String, (u64, Digest)>,
+    /// The [length](super::integrity::LogLengths) of each log among them.
+    #[serde(default)]
+    pub log_lengths: BTreeMap<String, u64>,
     pub removals: Vec<String>,
     /// The [fingerprint](super::tree::fingerprint) of the result.
     pub fingerprint: Option<u64>,
@@ -137,6 +142,9 @@ pub(super) enum Reply {
 pub(super) struct Listing {
     pub position: Option<Position>,
     pub files: BTreeMap<String, Digest>,
+    /// As in a [`Batch`].
+    #[serde(default)]
+    pub log_lengths: BTreeMap<String, u64>,
 }
 
 pub(super) fn encode(head: &impl Serialize, content: &[u8]) -> Vec<u8> {

@@ -10,6 +10,7 @@
 
 mod claim;
 mod holder;
+mod integrity;
 mod link;
 mod message;
 mod recovery;

@@ -93,6 +93,7 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
             Ok(()) => continue,
             Err(Trouble::InUse | Trouble::Changed) => return Ok(false),
             Err(Trouble::Peer(reason)) => reason,
+            Err(Trouble::Damaged(file)) => format!("{} is damaged", file.display()),
             Err(trouble) => return Err(trouble),
         };
         tracing::warn!("cannot copy the state of worker {seat} to worker {worker}: {reason}");

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_storage::{create_directory, remove_file, replace_file, sync_directory};
 use twox_hash::XxHash3_64;
 
+use super::integrity::{Examined, LogLengths, examine};
 use super::message::{Batch, CONTENT_BYTES_MAX, Chunk, Listing, Position};
 use super::tree::{Digest, Digests, Found, Kind, Layout, fingerprint, if_found};
 
@@ -26,8 +27,11 @@ pub(super) struct Replica {
     /// Has the index and the staged files.
     folder: PathBuf,
     pub layout: Layout,
+    pub lengths: LogLengths,
     index: Index,
     has_staged: bool,
+    /// A damaged file, if this worker has run the seat last. Unlike a standby's, such a copy is the last resort.
+    damage: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -54,7 +58,8 @@ fn refused(error: io::Error) -> Error {
 
 impl Replica {
     pub fn open(folder: PathBuf, layout: Layout) -> io::Result<Self> {
-        let mut this = Self { index: read_checked(&folder, INDEX_FILE)?.unwrap_or_default(), folder, layout, has_staged: false };
+        let index = read_checked(&folder, INDEX_FILE)?.unwrap_or_default();
+        let mut this = Self { index, lengths: LogLengths::of(&folder), folder, layout, has_staged: false, damage: None };
         if !this.index.changes.is_empty() {
             this.apply().and_then(|()| this.save())?;
         }
@@ -62,8 +67,13 @@ impl Replica {
         Ok(this)
     }
 
+    /// `None` unless the copy is whole.
     pub fn position(&self) -> Option<Position> {
-        self.index.position
+        self.index.position.filter(|_| self.damage.is_none())
+    }
+
+    pub fn damage(&self) -> Option<&String> {
+        self.damage.as_ref()
     }
 
     pub fn has_files(&self) -> bool {
@@ -74,14 +84,10 @@ impl Replica {
         &self.index.digests
     }
 
-    /// Makes the next listing read every file.
-    pub fn forget_digests(&mut self) {
-        self.index.digests = Digests::default();
-    }
-
     /// Records that this worker runs the seat, and how far its standbys are.
     pub fn hold(&mut self, position: Position, digests: Digests) -> io::Result<()> {
         self.index = Index { position: Some(position), is_standby: false, digests, changes: BTreeMap::new() };
+        self.damage = None;
         self.save()
     }
 
@@ -93,8 +99,12 @@ impl Replica {
         if !self.folder.join(INDEX_FILE).try_exists()? {
             return Err(io::Error::other("its files were removed"));
         }
+        let entries = self.lengths.entries();
+        let found = self.layout.scan()?;
+        self.lengths.remove_others(entries, found.keys());
+
         // An edit may have moved the checkpoint directory, and may be taken back.
-        let (found, mut known) = (self.layout.scan()?, self.index.digests.0.clone());
+        let mut known = self.index.digests.0.clone();
         known.retain(|path, _| self.layout.includes(path));
         if !self.index.is_standby {
             let is_emptied = found.is_empty() && !known.is_empty();
@@ -103,56 +113,109 @@ impl Replica {
         for (path, (stamp, digest)) in known {
             match found.get(&path) {
                 Some(file) if file.stamp == stamp || Kind::of(&path) == Kind::Log => {}
-                Some(file) if self.digest(&path).is_ok_and(|own| own == digest) => self.index.digests.insert(&path, file, digest),
+                Some(file) if self.is_intact(&path, digest) => self.index.digests.insert(&path, file, digest),
                 Some(_) | None => return self.give_up(Some(&path)),
             }
         }
         Ok(())
     }
 
-    /// The files whose content a standby can check, each with its digest.
+    /// A standby's files, each with the digest that it had when it arrived.
     pub fn checkable(&self) -> Vec<(String, Digest)> {
-        let files = self.index.digests.0.iter().filter(|(path, _)| self.index.is_standby && Kind::of(path) != Kind::Log);
+        let files = self.index.digests.0.iter().filter(|_| self.index.is_standby);
         files.map(|(path, (_, digest))| (path.clone(), *digest)).collect()
     }
 
-    /// Removes a file that didn't have this digest, unless a batch has replaced it since.
+    /// Gives up the position if a file that looked damaged still does, unless a batch has replaced it since.
     pub fn report_damage(&mut self, path: &str, expected: Digest) -> io::Result<()> {
         let is_expected = self.index.is_standby && self.index.digests.0.get(path).is_some_and(|(_, digest)| *digest == expected);
-        if is_expected && self.digest(path).ok() != Some(expected) { self.give_up(Some(path)) } else { Ok(()) }
+        if is_expected && !self.is_intact(path, expected) { self.give_up(Some(path)) } else { Ok(()) }
+    }
+
+    /// Reads the chosen files of a whole copy. If one is damaged, the copy no longer counts as whole. The seat must not be in use.
+    pub fn check(&mut self, is_chosen: &dyn Fn(&str, &Found, &Digests) -> bool) -> Result<(), Error> {
+        self.verify().map_err(Error::Fatal)?;
+        if self.position().is_none() {
+            return Ok(());
+        }
+        // A damaged log matters most, as a run might not notice it.
+        let damaged = self.read_files(is_chosen)?.into_iter().max_by_key(|path| Kind::of(path) == Kind::Log);
+        match damaged {
+            Some(path) if self.index.is_standby => self.give_up(Some(&path)).map_err(Error::Fatal)?,
+            Some(path) => {
+                tracing::warn!(path = %self.layout.root.join(&path).display(), "a file is damaged; looking for another copy");
+                self.damage = Some(path);
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Records the digests of the chosen files, and returns those that are damaged.
+    fn read_files(&mut self, is_chosen: &dyn Fn(&str, &Found, &Digests) -> bool) -> Result<Vec<String>, Error> {
+        let mut damaged = Vec::new();
+        for (path, listed) in self.layout.scan().map_err(refused)? {
+            if !is_chosen(&path, &listed, &self.index.digests) {
+                continue;
+            }
+            let Some(file) = if_found(self.examine(&path)).map_err(refused)? else { continue };
+            let recorded = self.index.digests.0.get(&path).map(|(_, digest)| *digest);
+            if recorded != Some(file.digest) && !self.index.is_standby {
+                // A run that was killed may have left it unsynced.
+                File::open(self.layout.root.join(&path)).map_err(refused)?.sync_data().map_err(Error::Fatal)?;
+            }
+
+            let has_changed = match self.index.is_standby {
+                true => Kind::of(&path) != Kind::Log && recorded.is_some_and(|sent| sent != file.digest),
+                false => self.index.digests.contradicts(&path, &file.found, file.digest),
+            };
+            self.index.digests.insert(&path, &Found { is_sealed: listed.is_sealed, ..file.found }, file.digest);
+            if has_changed || !file.is_intact {
+                damaged.push(path);
+            }
+        }
+        Ok(damaged)
     }
 
     fn give_up(&mut self, damaged: Option<&str>) -> io::Result<()> {
         let file = self.layout.root.join(damaged.unwrap_or_default());
         tracing::warn!(path = %file.display(), "a copy of a checkpoint is damaged or missing; it will be fetched again");
         self.index.position = None;
+        self.damage = None;
         // The next listing then shows what is wrong with any other file.
-        self.forget_digests();
+        self.index.digests = Digests::default();
         self.save()
     }
 
+    /// With a position, each digest is one that was recorded earlier, or that of a file which has just been checked.
     pub fn list(&mut self) -> Result<Listing, Error> {
-        self.verify().map_err(Error::Fatal)?;
-        let (found, mut files) = (self.layout.scan().map_err(refused)?, BTreeMap::new());
-        self.index.digests.0.retain(|path, _| found.contains_key(path));
-        for (path, file) in found {
-            let known = self.index.digests.get(&path, &file);
-            if known.is_none() && !self.index.is_standby {
-                // A run that was killed may have left it unsynced.
-                File::open(self.layout.root.join(&path)).map_err(refused)?.sync_data().map_err(Error::Fatal)?;
-            }
-            let digest = known.map_or_else(|| self.digest(&path), Ok).map_err(refused)?;
-            self.index.digests.insert(&path, &file, digest);
-            files.insert(path, digest);
+        let is_unknown = |path: &str, found: &Found, digests: &Digests| digests.get(path, found).is_none();
+        self.check(&is_unknown)?;
+        if self.position().is_none() {
+            self.read_files(&is_unknown)?;
         }
-        Ok(Listing { position: self.index.position, files })
+
+        let found = self.layout.scan().map_err(refused)?;
+        self.index.digests.0.retain(|path, _| found.contains_key(path));
+        let logs = found.iter().filter(|(path, _)| Kind::of(path) == Kind::Log);
+        Ok(Listing {
+            position: self.position(),
+            files: self.index.digests.0.iter().map(|(path, (_, digest))| (path.clone(), *digest)).collect(),
+            log_lengths: logs.map(|(path, file)| (path.clone(), self.lengths.get(path, file.inode))).collect(),
+        })
     }
 
     /// The files may change meanwhile.
     pub fn list_metadata(&self) -> Result<Listing, Error> {
-        let paths = self.layout.scan().map_err(refused)?.into_keys().filter(|path| Kind::of(path) == Kind::Metadata);
-        let files = paths.map(|path| self.digest(&path).map(|digest| (path, digest))).collect::<io::Result<_>>();
-        Ok(Listing { position: None, files: files.map_err(refused)? })
+        let mut files = BTreeMap::new();
+        for path in self.layout.scan().map_err(refused)?.into_keys().filter(|path| Kind::of(path) == Kind::Metadata) {
+            let file = self.examine(&path).map_err(refused)?;
+            if !file.is_intact {
+                return Err(Error::Refused(format!("{path} is damaged")));
+            }
+            files.insert(path, file.digest);
+        }
+        Ok(Listing { position: None, files, log_lengths: BTreeMap::new() })
     }
 
     pub fn fetch(&self, path: &str, offset: u64) -> Result<Vec<u8>, Error> {
@@ -189,7 +252,7 @@ impl Replica {
     }
 
     pub fn commit(&mut self, generation: u64, batch: &Batch) -> Result<(), Error> {
-        if batch.position.is_some() && batch.position == self.index.position {
+        if batch.position.is_some() && batch.position == self.position() {
             return Ok(());
         }
         self.check_base(batch.base)?;
@@ -202,6 +265,7 @@ impl Replica {
             return Err(Error::Refused("its copy has other files than expected".to_owned()));
         }
         let (staging, mut digests) = (self.folder.join(STAGING_FOLDER), self.index.digests.clone());
+        let mut logs = Vec::new();
         let mut changes = BTreeMap::from_iter(batch.removals.iter().map(|path| (path.clone(), None)));
         for (path, (number, digest)) in &batch.puts {
             let name = staged_name(generation, *number);
@@ -213,13 +277,18 @@ impl Replica {
             file.sync_data().map_err(Error::Fatal)?;
             digests.insert(path, &found, *digest);
             changes.insert(path.clone(), Some(name));
+            logs.extend(batch.log_lengths.get(path).map(|bytes| (path, found.inode, *bytes)));
         }
         digests.0.retain(|path, _| lengths.contains_key(path));
         if !batch.puts.is_empty() {
             sync_directory(&staging).map_err(Error::Fatal)?;
         }
         self.index = Index { position: batch.position, is_standby: batch.position.is_some(), digests, changes };
+        self.damage = None;
         self.save().and_then(|()| self.apply()).map_err(Error::Fatal)?;
+        for (path, inode, bytes) in logs {
+            self.lengths.set(path, inode, bytes);
+        }
         if batch.clears_staged {
             self.unstage();
         }
@@ -241,25 +310,32 @@ impl Replica {
         content: &[u8],
     ) -> Result<(), Error> {
         self.check_base(base)?;
-        let file = File::options().write(true).open(self.file(path)?).map_err(refused)?;
+        let file = File::options().read(true).write(true).open(self.file(path)?).map_err(refused)?;
         file.write_all_at(content, offset).map_err(refused)?;
         if file.metadata().map_err(refused)?.len() != bytes {
             file.set_len(bytes).map_err(refused)?;
         }
-        file.sync_data().map_err(Error::Fatal)
+        file.sync_data().map_err(Error::Fatal)?;
+        // After a full message, more of the same record may follow.
+        if content.len() < CONTENT_BYTES_MAX {
+            self.lengths.note_write(path, &file, &(offset..offset + content.len() as u64));
+        }
+        Ok(())
     }
 
     /// Removes the copy. Never call it for the folder of this worker's own seat.
     pub fn discard(&mut self) -> io::Result<()> {
         (self.index, self.has_staged) = (Index::default(), false);
+        self.damage = None;
         remove_file(&self.folder, INDEX_FILE)?;
+        self.lengths.remove_others(self.lengths.entries(), std::iter::empty());
         [&self.layout.root, &self.folder.join(STAGING_FOLDER)]
             .iter()
             .try_for_each(|folder| if_found(fs::remove_dir_all(folder)).map(drop))
     }
 
     fn check_base(&self, base: Option<Position>) -> Result<(), Error> {
-        if base == self.index.position { Ok(()) } else { Err(Error::Refused("its copy has changed".to_owned())) }
+        if base == self.position() { Ok(()) } else { Err(Error::Refused("its copy has changed".to_owned())) }
     }
 
     fn file(&self, path: &str) -> Result<PathBuf, Error> {
@@ -267,8 +343,13 @@ impl Replica {
         file.ok_or_else(|| Error::Refused(format!("invalid path {:?}", &path[..path.floor_char_boundary(200)])))
     }
 
-    fn digest(&self, path: &str) -> io::Result<Digest> {
-        Digest::of_file(&self.layout.root.join(path), &|_| Ok(()))
+    fn examine(&self, path: &str) -> io::Result<Examined> {
+        examine(&self.layout.root, path, &self.lengths)
+    }
+
+    /// Whether a standby's file is as its holder has sent it. A log has changed since.
+    fn is_intact(&self, path: &str, sent: Digest) -> bool {
+        self.examine(path).is_ok_and(|file| if Kind::of(path) == Kind::Log { file.is_intact } else { file.digest == sent })
     }
 
     fn save(&self) -> io::Result<()> {

@@ -3,11 +3,13 @@
 //! ```text
 //! FOLDER/worker-<seat>/record.json    its promise, and the newest record that it has seen
 //!                      index.json     how far its copy is, and the digests of the files
+//!                      lengths/       up to where each log was written
 //!                      staged/        files that are arriving
 //!                      volume/        the copy. That of its own seat is where the worker has its state anyway
 //! ```
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -20,6 +22,7 @@ use tiderace_base::sync::lock;
 use tiderace_cluster::CopyStore;
 use tiderace_protocol::WORKERS_MAX;
 
+use super::integrity::examine;
 use super::message::{self, Operation, Place, Position, Record, Reply, Request, Standing};
 use super::replica::{Error, Replica, read_checked, write_checked};
 use super::tree::{Digest, Digests, Kind, Layout, if_found};
@@ -97,6 +100,8 @@ impl Copies {
         let this =
             Self { settings, is_asked_for, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
         this.verify();
+        // A start reads these before it claims the seat.
+        this.check(this.settings.ordinal, &|path| Kind::of(path) == Kind::Metadata)?;
         this.failure().map_or(Ok(Arc::new(this)), Err)
     }
 
@@ -144,12 +149,20 @@ impl Copies {
             false => Err(io::Error::other("ended")),
         };
         for (at, seat) in self.seats.iter().enumerate() {
-            let (root, files) = {
-                let replica = lock(&seat.replica);
-                (replica.layout.root.clone(), replica.checkable())
-            };
+            let replica = lock(&seat.replica);
+            let root = replica.layout.root.clone();
+            let lengths = replica.lengths.clone();
+            let files = replica.checkable();
+            drop(replica);
+
             for (path, expected) in files {
-                let is_intact = Digest::of_file(&root.join(&path), &pace).is_ok_and(|found| found == expected);
+                let is_intact = if Kind::of(&path) == Kind::Log {
+                    examine(&root, &path, &lengths).is_ok_and(|log| log.is_intact && pace(log.digest.bytes).is_ok())
+                } else {
+                    File::open(root.join(&path))
+                        .and_then(|file| Digest::of_file(&file, &pace))
+                        .is_ok_and(|found| found == expected)
+                };
                 if !pause(Duration::ZERO)
                     || !is_intact && self.change(at, |replica| replica.report_damage(&path, expected)).is_err()
                 {
@@ -196,8 +209,18 @@ impl Copies {
         since.elapsed()
     }
 
-    pub(super) fn forget_digests(&self, seat: usize) {
-        lock(&self.seats[seat].replica).forget_digests();
+    /// Reads the chosen files of a seat that is not in use, so that its [`Standing`] shows any damage.
+    pub(super) fn check(&self, seat: usize, is_chosen: &dyn Fn(&str) -> bool) -> Result<()> {
+        self.change(seat, |replica| {
+            if self.standing(seat).is_in_use {
+                return Ok(());
+            }
+            match replica.check(&|path, _, _| is_chosen(path)) {
+                Err(Error::Fatal(error)) => Err(error),
+                // Whoever needs a file that cannot be read reports that.
+                Ok(()) | Err(Error::Refused(_)) => Ok(()),
+            }
+        })
     }
 
     /// Keeps other workers out of a seat's files, so that it can run on them. `None` if a later generation has come first.
@@ -300,7 +323,9 @@ impl Copies {
 impl Seat {
     fn show(&self, replica: &Replica) {
         let mut standing = lock(&self.standing);
-        (standing.position, standing.has_files) = (replica.position(), replica.has_files());
+        standing.position = replica.position();
+        standing.damage = replica.damage().cloned();
+        standing.has_files = replica.has_files();
     }
 
     /// Stores a promise, and a record if there is one.

@@ -16,14 +16,19 @@ use tiderace_base::error::{Code, Result};
 use tiderace_base::sync::lock;
 use tiderace_cluster::CopyStore as _;
 use tiderace_runtime::runtime::CopyScope;
+use tiderace_storage::{FileDevice, Wal, WalOptions};
 
 use super::message::{self, Batch, Chunk, Operation, Reply, Request};
+use super::replica::write_checked;
 use super::tree::Digest;
 use super::{Claim, Copies, Layout, Place, Settings, Transport, repair};
 
 const TABLES: &str = "checkpoints/0123456789abcdef/core-0/shard-1.data";
 const MANIFEST: &str = "checkpoints/0123456789abcdef/v1.json";
 const LOG: &str = ".ingest/table-1/core-0/wal-0.seg";
+const REQUESTS: &str = ".ingest/table-2/core-0";
+const SEGMENT: &str = ".ingest/table-2/core-0/wal-00000000000000000000.seg";
+const SEGMENT_HEADER_BYTES: u64 = 4096;
 const LARGE_BYTES: usize = 2 * message::CONTENT_BYTES_MAX + 7;
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -191,6 +196,125 @@ fn flip_a_bit(file: &Path) {
     let file = File::options().write(true).open(file).unwrap();
     let modified = file.metadata().unwrap().modified().unwrap();
     file.write_all_at(&[3], 100).and_then(|()| file.set_modified(modified)).unwrap();
+}
+
+/// Flips a bit of the first byte of `text` in a file, as a disk would.
+fn damage(file: &Path, text: &str) {
+    let offset = fs::read(file).unwrap().windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap();
+    let file = File::options().write(true).open(file).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(&[text.as_bytes()[0] ^ 4], offset as u64).and_then(|()| file.set_modified(modified)).unwrap();
+}
+
+/// Files in their real formats, each with a text in it.
+const DAMAGEABLE: [(&str, &str); 7] = [
+    (SEGMENT, "last request"),
+    (SEGMENT, "first request"),
+    (SEGMENT, "TRWALSEG"),
+    ("checkpoints/0123456789abcdef/job.json", "name"),
+    ("checkpoints/0123456789abcdef/job.json", "xxh3"),
+    ("checkpoints/0123456789abcdef/table-1/intent", "transaction"),
+    ("checkpoints/0123456789abcdef/table-1/1.out", "rows"),
+];
+
+/// Worker 0 runs its seat, has committed the [`DAMAGEABLE`] files, and has acknowledged two requests since.
+fn job_with_requests() -> (Job, Claim) {
+    let job = Job::new(3, 2);
+    write_checked(&job.file(0, 0, "checkpoints/0123456789abcdef"), "job.json", &"name").unwrap();
+    for (path, text) in &DAMAGEABLE[5..] {
+        job.write(0, 0, path, text.as_bytes());
+    }
+    let device = FileDevice::open(&job.file(0, 0, REQUESTS)).unwrap();
+    let mut log = Wal::open(device, WalOptions { segment_bytes: 8192, ..WalOptions::new(1) }, |_, _| {}).unwrap();
+    let claim = job.run(0, 0).unwrap();
+    job.expect_standbys(0, &[1]);
+    copy(&claim, CopyScope::Commit(&|| true)).unwrap();
+
+    for request in ["first request", "last request"] {
+        let start = log.append(request.as_bytes()).unwrap();
+        let end = log.commit().unwrap();
+        log.wait_durable(end, PATIENCE).unwrap();
+        let written = SEGMENT_HEADER_BYTES + start.0..SEGMENT_HEADER_BYTES + end.0;
+        claim.standbys().copy_write(&job.file(0, 0, SEGMENT), written, &|| false).unwrap();
+    }
+    (job, claim)
+}
+
+#[test]
+fn the_intact_file_wins_whichever_copy_is_damaged_and_whoever_claims_it() {
+    let all =
+        [(1, 0, true), (0, 0, false), (1, 1, false), (0, 0, true), (0, 1, false), (0, 1, true), (1, 0, false), (1, 1, true)];
+    for (path, text) in DAMAGEABLE {
+        for (damaged, claimant, is_standby_ahead) in all.into_iter().take(tiderace_testing::rounds(2, all.len())) {
+            let (job, claim) = job_with_requests();
+            if is_standby_ahead {
+                job.write(0, 0, MANIFEST, b"published");
+                copy(&claim, CopyScope::Metadata).unwrap();
+            }
+            drop(claim);
+            let intact = job.read(0, 0, path);
+            damage(&job.file(damaged, 0, path), text);
+            job.restart(0);
+            job.restart(1);
+
+            let _claim = job.run(claimant, 0).unwrap();
+            assert!(job.read(claimant, 0, path) == intact, "`{text}` on worker {damaged}, claimed by worker {claimant}");
+            assert!(job.read(1 - damaged, 0, path) == intact, "`{text}` on worker {damaged} has spread");
+        }
+    }
+}
+
+#[test]
+fn a_holder_never_sends_a_damaged_file_over_an_intact_one() {
+    for (path, text) in &DAMAGEABLE[..6] {
+        let (job, claim) = job_with_requests();
+        let intact = job.read(0, 0, path);
+        damage(&job.file(0, 0, path), text);
+        assert_eq!(copy(&claim, CopyScope::Start(&|| true)).unwrap_err().code, Code::CheckpointDamaged, "{text}");
+
+        drop(claim);
+        let _claim = job.claim(0, 0, true).unwrap();
+        assert!(job.read(0, 0, path) == intact && job.read(1, 0, path) == intact, "{text}");
+    }
+}
+
+#[test]
+fn a_damaged_last_request_waits_for_the_other_copy_and_is_an_error_without_one() {
+    for damaged in [0, 1] {
+        let (job, claim) = job_with_requests();
+        drop(claim);
+        damage(&job.file(damaged, 0, SEGMENT), "last request");
+        job.cut_off(&[1 - damaged]);
+        assert_eq!(job.run(damaged, 0).unwrap_err().code, Code::RunInterrupted);
+
+        job.empty(1 - damaged);
+        job.cut_off(&[]);
+        assert_eq!(job.run(damaged, 0).unwrap_err().code, [Code::CheckpointDamaged, Code::StateLost][damaged]);
+    }
+}
+
+#[test]
+fn an_interrupted_write_is_no_damage() {
+    for torn in [0, 1] {
+        let (job, claim) = job_with_requests();
+        drop(claim);
+        let file = File::options().write(true).open(job.file(torn, 0, SEGMENT)).unwrap();
+        file.write_all_at(b"half a request", SEGMENT_HEADER_BYTES + 64).unwrap();
+        job.cut_off(&[1 - torn]);
+        job.run(torn, 0).unwrap();
+    }
+}
+
+#[test]
+fn the_scrub_finds_a_damaged_log() {
+    let (job, claim) = job_with_requests();
+    drop(claim);
+    job.copies(1).scrub(&|_| true);
+    assert!(job.copies(1).standing(0).position.is_some());
+
+    damage(&job.file(1, 0, SEGMENT), "last request");
+    job.copies(1).scrub(&|_| true);
+    assert!(job.copies(1).standing(0).position.is_none());
 }
 
 #[test]

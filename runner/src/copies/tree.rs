@@ -143,9 +143,11 @@ impl Kind {
 
 impl Digest {
     /// Calls `pace` after each block, and stops if that fails.
-    pub fn of_file(file: &Path, pace: &dyn Fn(u64) -> io::Result<()>) -> io::Result<Self> {
-        let (file, mut hasher, mut block, mut bytes) = (File::open(file)?, XxHash3_64::new(), Vec::new(), 0);
-        while (&file).take(BUFFER_BYTES).read_to_end(&mut block)? > 0 {
+    pub fn of_file(file: &File, pace: &dyn Fn(u64) -> io::Result<()>) -> io::Result<Self> {
+        let mut hasher = XxHash3_64::new();
+        let mut block = Vec::new();
+        let mut bytes = 0;
+        while file.take(BUFFER_BYTES).read_to_end(&mut block)? > 0 {
             hasher.write(&block);
             bytes += block.len() as u64;
             pace(block.len() as u64)?;
@@ -172,6 +174,18 @@ impl Digests {
             Kind::Metadata => found.bytes > SMALL_BYTES_MAX,
         };
         self.0.get(path).filter(|(stamp, _)| is_reliable && *stamp == found.stamp).map(|(_, digest)| *digest)
+    }
+
+    /// Whether a file has other content than before, although nothing has written to it.
+    pub fn contradicts(&self, path: &str, found: &Found, digest: Digest) -> bool {
+        // A sink's small files have no checksums of their own. They are replaced by a rename, which changes the stamp.
+        let is_of_sink = path.rsplit('/').nth(1).is_some_and(|folder| folder.starts_with("table-"));
+        let is_comparable = match Kind::of(path) {
+            Kind::Data => true,
+            Kind::Log => false,
+            Kind::Metadata => is_of_sink || found.bytes > SMALL_BYTES_MAX,
+        };
+        is_comparable && self.0.get(path).is_some_and(|(stamp, known)| *stamp == found.stamp && *known != digest)
     }
 
     pub fn insert(&mut self, path: &str, found: &Found, digest: Digest) {

@@ -313,7 +313,7 @@ impl Membership for LeaseHolder<'_> {
                 "the state of several workers does not fit into the memory of one".to_owned()
             }
             RunEnd::Failed(error)
-                if matches!(error.code, Code::CheckpointDamaged | Code::StateLost)
+                if matches!(error.code, Code::CheckpointDamaged | Code::StateLost | Code::IngestLogFailed)
                     && group.copies().is_some_and(|copies| !copies.standbys(ordinal).is_empty())
                     && self.suspected != before.of(ordinal) =>
             {

@@ -8,6 +8,7 @@
 //! It has a `main` of its own, as only a process with one thread can be forked safely.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
+mod damage;
 mod machine;
 mod models;
 mod pods;
@@ -32,7 +33,7 @@ use tiderace_testing::rounds;
 
 use crate::queries::{Output, Query};
 use crate::random::Random;
-use crate::script::{Fault, Script, Trouble};
+use crate::script::{FIRST_DAMAGING_SEED, Fault, Script, Trouble, WORKERS_MAX};
 use crate::trace::{Promise, Report};
 use crate::workload::{Target, Workload};
 
@@ -76,9 +77,10 @@ const COVERED: &[(&str, fn(&Script) -> bool)] = &[
 
 type TestResult = Result<(), String>;
 
-const TESTS: [(&str, fn() -> TestResult); 7] = [
+const TESTS: [(&str, fn() -> TestResult); 8] = [
     ("each_query_has_its_operators", each_query_has_its_operators),
     ("jobs_keep_their_promises_under_all_faults", jobs_keep_their_promises_under_all_faults),
+    ("a_flipped_bit_in_any_file_loses_no_row", a_flipped_bit_in_any_file_loses_no_row),
     ("a_seed_replays_exactly_in_another_process", a_seed_replays_exactly_in_another_process),
     ("finds_a_refused_start_that_deletes_output", || {
         finds(Defect::PublishesBeforeChecking, Promise::ExactRows, |script| {
@@ -190,6 +192,18 @@ fn jobs_keep_their_promises_under_all_faults() -> TestResult {
         while !counts.contains_key(*what) {
             let seed = seeds.next().ok_or_else(|| format!("no seed had any {what}"))?;
             counts.extend(explore(seed..=seed)?);
+        }
+    }
+    Ok(())
+}
+
+fn a_flipped_bit_in_any_file_loses_no_row() -> TestResult {
+    let counts = explore((FIRST_DAMAGING_SEED..).take(rounds(1, 1 + WORKERS_MAX)))?;
+    let few = ["in checkpoints/N.json", "in volume/checkpoints/N.json"];
+    let others = ["job.json", "N.data", "undo/N", "undo/written", "index.json", "record.json", "lengths/", "raft/"];
+    for file in few.into_iter().chain(rounds(Vec::new(), others.to_vec())) {
+        if !counts.keys().any(|what| what.contains(file)) {
+            return Err(format!("no seed had a flip in {file}"));
         }
     }
     Ok(())

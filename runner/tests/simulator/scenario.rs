@@ -1,5 +1,6 @@
 //! One simulation: a job meets the faults of its script. Rows must flow again after each, and end up as the oracle's.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,6 +9,7 @@ use tiderace_base::error::Code;
 use tiderace_connect::connect::Ring;
 use tiderace_runtime::runtime::restore::{self, StoredCheckpoint};
 
+use crate::damage;
 use crate::machine::network::{Cut, network};
 use crate::machine::scheduler::{self, NEVER, Timing, unsimulated};
 use crate::machine::{disk, sandbox};
@@ -32,6 +34,8 @@ const STUCK_US: u64 = 60_000_000;
 const FAILOVER_US_MAX: u64 = 20_000_000;
 /// By then a job has postponed the cut after a checkpoint that the bucket holds up, µs.
 const POSTPONED_US: u64 = 2_000_000;
+/// Long enough for a standby to try to take over, µs.
+const ABSENCE_US: u64 = 4_000_000;
 /// How many checkpoints a job may take after all its input has arrived. One interval is enough to read all of it.
 const DRAINING_CHECKPOINTS_MAX: u64 = 8;
 
@@ -58,8 +62,12 @@ pub fn run(seed: u64) -> ! {
     scenario.launch();
     for (nth, fault) in (1..).zip(&faults) {
         // In some simulations the last fault hits a job that is finishing.
-        let may_finish = nth == faults.len() && !matches!(fault, Fault::Edit | Fault::RefusedStart);
+        let may_finish = nth == faults.len() && !matches!(fault, Fault::Edit | Fault::RefusedStart | Fault::FlippedBits(..));
         scenario.percent = if may_finish && scenario.random.one_in(5) { 100 } else { 100 * nth / (faults.len() + 1) };
+        if matches!(fault, Fault::FlippedBits(..)) {
+            // The input must last for all files.
+            scenario.percent = 0;
+        }
         source::produce(scenario.percent, scenario.random.within(0..=300_000));
         scenario.inject(*fault);
         // Otherwise the next fault hits the recovery.
@@ -192,6 +200,7 @@ impl Scenario {
                 | Fault::Isolation
                 | Fault::HalfAlive(_)
                 | Fault::Backlog(_)
+                | Fault::FlippedBits(..)
         );
         if needs_rows {
             self.expect_rows(&format!("before {fault:?}"));
@@ -230,6 +239,7 @@ impl Scenario {
                     trace::count("rows behind a late checkpoint");
                 }
             }
+            Fault::FlippedBits(host, parts) => self.flip_bits(host, parts),
             Fault::LostHost => self.lose_host(victim),
             Fault::LostVolume if self.supervisor.is_lingering() => {}
             Fault::LostVolume => {
@@ -306,6 +316,41 @@ impl Scenario {
             self.lose_volume(victim);
         }
         self.supervisor.lost_host = None;
+    }
+
+    /// After each flip the damaged worker restarts, or the one whose state it is, or that one stays away for a while.
+    fn flip_bits(&mut self, host: usize, parts: &[&str]) {
+        self.supervisor.tolerated.extend([Code::CheckpointDamaged, Code::RaftFailed]);
+        let volumes = Vec::from_iter((0..WORKERS_MAX).map(|worker| self.deployment.folder_of(worker)));
+        let mut done = BTreeSet::new();
+        while let Some(victim) = unsimulated(|| damage::next_victim(&volumes, host, &done)) {
+            done.insert(victim.kind.clone());
+            if !parts.iter().any(|part| victim.kind.contains(part)) {
+                continue;
+            }
+            trace::note(format_args!("FAULT flips a bit in {}", victim.path.display()));
+            trace::count(&format!("flips in {}", victim.kind));
+            unsimulated(|| damage::flip_a_bit(&victim.path, &mut self.random));
+            if victim.kind.starts_with("raft") {
+                // The worker may need a new volume.
+                self.supervisor.kill(host);
+                self.run_until(ABSENCE_US, |_| false);
+                self.supervisor.kill(host);
+                self.lose_volume(host);
+            } else if self.random.one_in(3) {
+                self.supervisor.lost_host = Some(victim.seat);
+                self.supervisor.kill(victim.seat);
+                self.run_until(ABSENCE_US, |_| false);
+                self.supervisor.lost_host = None;
+            } else {
+                self.supervisor.kill(self.random.pick(&[host, victim.seat]));
+            }
+
+            self.expect_copies();
+            self.expect_rows(&format!("after a flip in {}", victim.kind));
+            self.produce(1);
+            self.await_moment(0);
+        }
     }
 
     fn lose_volume(&self, host: usize) {

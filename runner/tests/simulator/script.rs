@@ -2,9 +2,11 @@
 
 use crate::programs::Layout;
 use crate::random::Random;
-use crate::workload::Workload;
+use crate::workload::{Target, Workload};
 
 pub const WORKERS_MAX: usize = 3;
+/// This seed flips bits in a few files, and each later one in all files of the next volume.
+pub const FIRST_DAMAGING_SEED: u64 = 1 << 60;
 const FAULTS_MAX: u64 = 4;
 /// More than a worker may bring into a `Join` at once, and more than an entry of the log holds.
 const BACKLOG_BYTES: [usize; 2] = [100 << 10, tiderace_cluster::ENTRY_BYTES_MAX + 1];
@@ -38,6 +40,8 @@ pub enum Fault {
     Isolation,
     /// A pod keeps running, but cannot do its work.
     HalfAlive(Trouble),
+    /// On the volume of this worker, a bit flips in each kind of file whose name has one of these parts, in turn.
+    FlippedBits(usize, &'static [&'static str]),
     Rescale(Layout),
     /// The job moves to another checkpoint directory and this layout.
     Savepoint(Layout),
@@ -71,6 +75,18 @@ impl Script {
 
     pub fn of(seed: u64) -> Self {
         let mut random = Random::new(seed);
+        if let Some(nth) = seed.checked_sub(FIRST_DAMAGING_SEED) {
+            return Self {
+                has_bucket: false,
+                workload: Workload::new(vec![("totals", Target::Store), ("copies", Target::Files)]),
+                layout: Layout { workers: Some(WORKERS_MAX), copies: 2, cores_each: 1, max_parallelism: 7 },
+                faults: vec![Fault::FlippedBits(
+                    nth as usize % WORKERS_MAX,
+                    if nth == 0 { &["/N.json", "undo/N"] } else { &[""] },
+                )],
+                random,
+            };
+        }
         let has_bucket = random.one_in(4);
         let (workload, layout) = (Workload::draw(seed, has_bucket, &mut random), draw_layout(has_bucket, &mut random));
         let (mut faults, mut current) = (Vec::new(), layout);

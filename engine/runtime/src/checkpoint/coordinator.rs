@@ -19,6 +19,7 @@ use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::remote::Remote;
 use super::revisions::{Revisions, table_of};
+use crate::connect::outbox::Outbox;
 use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkCapabilities, SinkRef, SourceRef};
 use crate::cores::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
 use crate::defects::Defect;
@@ -158,8 +159,13 @@ impl Coordinator {
         }
         let remote = Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new);
         let mirror = standbys.map(|standbys| {
-            let (volume, control) = (directory.path().to_owned(), control.clone());
-            Arc::new(Replication { standbys, volume, worker: placement.worker, control }) as Arc<dyn Mirror>
+            Arc::new(Replication {
+                standbys,
+                volume: directory.path().to_owned(),
+                worker: placement.worker,
+                control: control.clone(),
+                unpublished: directory.found.clone().filter(|_| !directory.is_published),
+            }) as Arc<dyn Mirror>
         });
         let mirror = mirror.or_else(|| remote.clone().map(|remote| remote as _));
         let undo = undo_logs(&directory, graph, options, version, mirror.clone().map(|mirror| mirror as _))?;
@@ -382,9 +388,25 @@ impl Coordinator {
         let (time_us, withheld) = (collected.time_us, collected.withheld.clone());
         drop(collected);
         let mut part = Part { cores, pieces: pieces.collect(), sending: None, sinks: Some(self.sink_records()) };
+        let new_pieces = part.pieces.clone();
         self.publisher.carry_into(&mut part);
-        self.on_mirror(|mirror| mirror.prepare(&part.cores))?;
+        self.on_mirror(|mirror| {
+            mirror.prepare(&part.cores)?;
+            // A file that is intact now was intact when it was copied.
+            self.check_outboxes(&part.pieces, Outbox::check_present)?;
+            self.check_outboxes(&new_pieces, Outbox::check_content)
+        })?;
         Ok(Command::Prepared { version, part, time_us, ending, withheld })
+    }
+
+    fn check_outboxes(&self, pieces: &[(String, Vec<String>)], check: fn(&Path, &[String]) -> Result<()>) -> Result<()> {
+        for (node, pieces) in pieces {
+            check(&table_folder(self.directory.path(), node), pieces).map_err(|failure| {
+                at_node(failure, "sink", node)
+                    .hint("check the disk, and start the job again: it resumes from its last checkpoint")
+            })?;
+        }
+        Ok(())
     }
 
     fn sink_records(&self) -> Vec<SinkRecord> {

@@ -232,13 +232,26 @@ pub(super) fn encode(value: &impl Serialize, form: Form) -> Result<Vec<u8>, Stri
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    serde_json::from_str(checked_json(bytes)?).map_err(|e| e.to_string())
+}
+
+/// Whether a file begins as [`encode`] writes it, even if one of those bytes is damaged.
+pub(super) fn has_checksum(bytes: &[u8]) -> bool {
+    let Some((label, rest)) = bytes.split_first_chunk::<5>() else { return false };
+    let Some((digits, rest)) = rest.split_first_chunk::<16>() else { return false };
+    let wrong_in_label = label.iter().zip(b"xxh3 ").filter(|(found, expected)| found != expected).count();
+    wrong_in_label == 0 || wrong_in_label == 1 && digits.iter().all(u8::is_ascii_hexdigit) && rest.starts_with(b"\n")
+}
+
+/// The JSON of a file whose checksum matches.
+pub(super) fn checked_json(bytes: &[u8]) -> Result<&str, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
     let (head, json) = text.split_once('\n').ok_or("it has no checksum")?;
     let json = json.strip_suffix('\n').ok_or("it is truncated")?;
     if head != format!("xxh3 {:016x}", XxHash3_64::oneshot(json.as_bytes())) {
         return Err("checksum mismatch".to_owned());
     }
-    serde_json::from_str(json).map_err(|e| e.to_string())
+    Ok(json)
 }
 
 /// The hash of the job's definition in a manifest.

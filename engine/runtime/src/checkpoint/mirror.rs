@@ -9,8 +9,9 @@ use tiderace_protocol::{Checkpoint, CorePart};
 use tiderace_storage::read_checkpoint;
 
 use super::core::tables_failed;
-use super::directory::{JOB_FILE, damaged, manifest_name, note_name};
+use super::directory::{JOB_FILE, damaged, manifest_name, note_name, table_folder};
 use crate::connect::FileMirror;
+use crate::connect::outbox::Outbox;
 use crate::error::Result;
 use crate::ids::CoreId;
 use crate::job::control::Control;
@@ -60,6 +61,8 @@ pub(super) struct Replication {
     pub volume: PathBuf,
     pub worker: usize,
     pub control: Arc<Control>,
+    /// The checkpoint that the run resumes from, if its output may be unpublished.
+    pub unpublished: Option<Checkpoint>,
 }
 
 impl Replication {
@@ -75,6 +78,15 @@ impl Replication {
     fn has(&self, file: &str) -> bool {
         self.volume.join(file).exists()
     }
+
+    /// Whether the outboxes have all output of a checkpoint that was not sent.
+    fn has_output(&self, checkpoint: &Checkpoint) -> bool {
+        checkpoint.parts[self.worker].output(checkpoint.version).all(|(version, node, pieces)| {
+            let folder = table_folder(&self.volume, node);
+            let is_sent = || Outbox::open(&folder).and_then(|outbox| outbox.sent()).is_ok_and(|sent| sent >= version);
+            Outbox::check_present(&folder, pieces).is_ok() || is_sent()
+        })
+    }
 }
 
 impl FileMirror for Replication {
@@ -89,7 +101,7 @@ impl FileMirror for Replication {
 
 impl Mirror for Replication {
     fn begin(&self, _run: u64) -> Result<()> {
-        self.copy(CopyScope::Start(&|| self.has(JOB_FILE)))
+        self.copy(CopyScope::Start(&|| self.has(JOB_FILE) && self.unpublished.iter().all(|found| self.has_output(found))))
     }
 
     fn prepare(&self, cores: &[CorePart]) -> Result<()> {
@@ -99,7 +111,8 @@ impl Mirror for Replication {
 
     fn commit(&self, checkpoint: &Checkpoint) -> Result<()> {
         let manifest = manifest_name(checkpoint.version);
-        self.copy(CopyScope::Commit(&|| self.has(JOB_FILE) && self.check(&checkpoint.parts[self.worker].cores).is_ok()))?;
+        let cores = &checkpoint.parts[self.worker].cores;
+        self.copy(CopyScope::Commit(&|| self.has(JOB_FILE) && self.check(cores).is_ok() && self.has_output(checkpoint)))?;
         match self.has(manifest.as_str()) {
             true => Ok(()),
             false => Err(damaged(&self.volume, manifest.as_str(), "the file was removed while the job ran")),

@@ -39,6 +39,7 @@ mod core;
 mod directory;
 mod handover;
 mod identity;
+mod integrity;
 mod manifest;
 mod mirror;
 mod moves;
@@ -73,6 +74,7 @@ pub(crate) use directory::{Directory, claim_directory, damaged, lock, new_job_id
 pub(crate) use handover::hand_over;
 pub(crate) use identity::definition_hash;
 pub use identity::{CheckpointLocation, StoredJob, StoredJobs};
+pub use integrity::intact_bytes;
 pub use manifest::Found;
 pub(crate) use manifest::{CoreNote, NodeNote};
 pub use mirror::{CopyScope, Standbys};

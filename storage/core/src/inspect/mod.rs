@@ -14,6 +14,8 @@ use crate::device::DeviceError;
 pub use checkpoints::{CheckpointReport, TableReport, checkpoint_note, inspect_checkpoint, inspect_checkpoints};
 pub use pages::{PagesManifestReport, PagesReport, PagesSegmentReport, PagesTableReport, inspect_pages};
 pub use repair::{SetAsideReport, set_damaged_checkpoints_aside, set_damaged_pages_aside};
+#[doc(hidden)]
+pub use segments::intact_segment_bytes;
 pub use segments::{CommitReport, EntryReport, SegmentReport, SegmentsReport, inspect_log, inspect_wal};
 
 /// A problem found in a file.

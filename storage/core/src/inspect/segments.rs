@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use super::{InspectError, Problem};
-use crate::device::{Device, DeviceOp, Done};
+use crate::device::{Device, DeviceOp, Done, FileName};
 use crate::log::LogState;
-use crate::segment::format::{HEADER_BYTES, SegmentHeader};
-use crate::segment::recovery::{SEGMENT_BYTES_MAX, named, read, walk};
+use crate::segment::format::{HEADER_BYTES, HeaderError, SegmentHeader};
+use crate::segment::recovery::{SEGMENT_BYTES_MAX, is_unfinished, named, read, truncation_damage, walk};
 use crate::segment::repair::{RepairPolicy, repair};
 use crate::segment::{LogError, SegmentKind};
 use crate::wal::Commit;
@@ -113,6 +113,24 @@ pub fn inspect_wal(device: &mut (impl Device + ?Sized), entries: usize) -> Resul
 /// The log of a directory, with its first `entries` entries.
 pub fn inspect_log(device: &mut (impl Device + ?Sized), entries: usize) -> Result<SegmentsReport, InspectError> {
     inspect(device, SegmentKind::Log, entries)
+}
+
+/// How much of a segment of a write-ahead log recovery would keep; `None` if it would find damage. A file that this version cannot
+/// judge counts as whole.
+#[must_use]
+pub fn intact_segment_bytes(name: &str, bytes: &[u8]) -> Option<usize> {
+    if FileName::new(name).and_then(|name| SegmentKind::Wal.base(&name)).is_none() {
+        return Some(bytes.len());
+    }
+    match SegmentHeader::decode(bytes, SegmentKind::Wal) {
+        Ok(header) if truncation_damage(bytes, &header).is_some() => None,
+        Ok(header) => {
+            let walked = walk(bytes, &header, HEADER_BYTES, &mut |_, _| {});
+            walked.evidence.is_none().then_some(walked.kept)
+        }
+        Err(HeaderError::Unsupported { .. }) => Some(bytes.len()),
+        Err(HeaderError::Damaged(_)) => is_unfinished(bytes).then_some(0),
+    }
 }
 
 fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: usize) -> Result<SegmentsReport, InspectError> {

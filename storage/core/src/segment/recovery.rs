@@ -118,14 +118,14 @@ pub(crate) fn recover(
 }
 
 /// Whether the creation of a segment was interrupted: the header is the first thing written, and it is missing.
-pub(super) fn is_unfinished(bytes: &[u8]) -> bool {
+pub(crate) fn is_unfinished(bytes: &[u8]) -> bool {
     // The header fits into one sector, and so does its copy: each is either complete or all zeros.
     let zero = |range: std::ops::Range<usize>| bytes.iter().take(range.end).skip(range.start).all(|b| *b == 0);
     zero(0..HEADER_COPY_AT) && zero(HEADER_BYTES..bytes.len().max(HEADER_BYTES))
 }
 
 /// Reports a file that is shorter than its header declares. That is damage, as the length was durable before the header.
-pub(super) fn truncation_damage(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
+pub(crate) fn truncation_damage(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
     let missing = header.file_bytes.saturating_sub(bytes.len() as u64);
     (missing > 0).then(|| format!("the last {missing} B are missing; the file was created with {} B", header.file_bytes))
 }

@@ -231,3 +231,19 @@ fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// The length of a file's whole records; `None` if one before the last is damaged.
+pub(super) fn intact_bytes(content: &[u8]) -> Option<usize> {
+    let mut rest = content;
+    while let Some((length, after)) = rest.split_first_chunk()
+        && let Some((checksum, after)) = after.split_first_chunk()
+        && let Some((payload, after)) = after.split_at_checked(u32::from_le_bytes(*length) as usize)
+        && !payload.is_empty()
+    {
+        if crc32c::crc32c(payload) != u32::from_le_bytes(*checksum) {
+            return after.is_empty().then_some(content.len() - rest.len());
+        }
+        rest = after;
+    }
+    Some(content.len() - rest.len())
+}

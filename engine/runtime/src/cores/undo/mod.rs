@@ -35,6 +35,15 @@ const REPLAY_MAX: Duration = Duration::from_secs(60);
 /// Corrections beyond this size are written at once.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
+/// See [`crate::checkpoint::intact_bytes`]; for a file in the folder of the undo logs.
+pub(crate) fn intact_bytes(name: &str, content: &[u8]) -> Option<usize> {
+    if name.starts_with(stamps::PREFIX) {
+        stamps::is_intact(content).then_some(content.len())
+    } else {
+        log::intact_bytes(content)
+    }
+}
+
 /// What keys held before a write: the sink's columns, and one that is true if the key had no row.
 #[derive(Debug)]
 pub(crate) struct UndoRows(RecordBatch);

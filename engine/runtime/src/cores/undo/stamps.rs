@@ -14,9 +14,11 @@ use crate::checkpoint::unusable;
 use crate::connect::{FileMirror, WriteHistory, WriteStamp};
 use crate::error::Result;
 
-const PREFIX: &str = "written.";
+pub(super) const PREFIX: &str = "written.";
 /// The file has the job's ID, the stamp and the run's [`Stamps::resumed`], a line each. It is overwritten in place, so it is padded to one sector.
 const FILE_BYTES: usize = 512;
+/// The rest of it is a checksum in hexadecimal, or blank in the files of earlier versions.
+const TEXT_BYTES: usize = FILE_BYTES - 8;
 
 /// Shared by the writers of all sinks of a worker.
 #[derive(Debug)]
@@ -72,7 +74,8 @@ impl Stamps {
         let stamp = self.history.next(time_us, version);
         let store = |file: File| {
             let text = format!("{}\n{stamp}\n{}\n", self.job, self.resumed);
-            file.write_all_at(format!("{text:FILE_BYTES$}").as_bytes(), 0)?;
+            let text = format!("{text:TEXT_BYTES$}");
+            file.write_all_at(format!("{text}{}", checksum(text.as_bytes())).as_bytes(), 0)?;
             file.sync_data().map(|()| file)
         };
         let stored = file.take().map_or_else(|| self.create(stamp.worker), Ok).and_then(store);
@@ -91,6 +94,16 @@ impl Stamps {
         let file = options.write(true).create(true).truncate(false).open(self.path(worker))?;
         sync_directory(&self.folder).map(|()| file)
     }
+}
+
+fn checksum(text: &[u8]) -> String {
+    format!("{:08x}", crc32c::crc32c(text))
+}
+
+/// Whether a file matches its checksum, if it has one.
+pub(super) fn is_intact(content: &[u8]) -> bool {
+    let Some((text, stored)) = content.split_at_checked(TEXT_BYTES) else { return true };
+    stored.iter().all(|byte| matches!(byte, b' ' | 0)) || stored == checksum(text).as_bytes()
 }
 
 /// The stamps in a folder, which may be missing, whose first and third line `is_own` accepts. A file that a crash left empty covers no write.
