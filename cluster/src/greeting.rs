@@ -22,7 +22,7 @@ use crate::server::GREETING_PATH;
 use crate::volume::Group;
 use crate::{Error, Readiness, lock};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed greeting. It doubles up to [`INTERVAL`].
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -78,6 +78,9 @@ pub(crate) struct Answer {
     pub group: Option<Group>,
     /// The newest checkpoint that it knows as complete.
     pub complete: u64,
+    /// The newest run that it knows.
+    #[serde(default)]
+    pub run: u64,
     /// How far the asking worker's log is known to have come.
     pub your_progress: Progress,
 }
@@ -212,10 +215,12 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             context.reject(error);
         }
     }
+    let state = context.log.state();
     let answer = Answer {
         greeting: greeting(context),
         group: context.group.get().filter(|group| Some(&group.id) != theirs.group.as_ref()).cloned(),
-        complete: context.log.state().complete,
+        complete: state.complete,
+        run: state.run,
         your_progress: peer.state().progress,
     };
     encode(context, Some(answer))
@@ -227,8 +232,9 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
     let peer = client.peer();
     let mut retry = RETRY_INTERVAL;
     loop {
+        let asked = Instant::now();
         let reply = client.post(GREETING_PATH, encode(&context, Some(greeting(&context)))).await;
-        let pause = if take_reply(&context, peer, reply) {
+        let pause = if take_reply(&context, peer, asked, reply) {
             retry = RETRY_INTERVAL;
             INTERVAL
         } else {
@@ -244,7 +250,7 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
 }
 
 /// Updates what is known about a peer, and returns whether it is reachable.
-fn take_reply(context: &Context, peer: &Peer, reply: Result<Bytes, RequestError>) -> bool {
+fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Bytes, RequestError>) -> bool {
     let (ordinal, address) = (peer.ordinal, peer.state().address.clone());
     let (mut is_in_other_group, mut is_outsider) = (false, false);
     let result = match reply {
@@ -282,6 +288,7 @@ fn take_reply(context: &Context, peer: &Peer, reply: Result<Bytes, RequestError>
                 state.last_ready = Instant::now();
             }
             state.is_leaving = answer.greeting.is_leaving;
+            state.asked = asked;
             if state.answer.as_ref().is_none_or(|before| before.greeting.readiness != answer.greeting.readiness) {
                 context.seats_may_move.notify_one();
             }

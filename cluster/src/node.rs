@@ -21,7 +21,7 @@ use crate::log::ReplicatedLog;
 use crate::peer::Peer;
 use crate::server::Server;
 use crate::volume::Volume;
-use crate::{Config, Error, Health, Readiness, Role, Status, copies, formation, lock, raft, random};
+use crate::{Config, Error, Health, Readiness, Role, Status, copies, formation, greeting, lock, raft, random};
 
 /// How long a shutdown waits for pending proposals and queued frames.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -121,6 +121,30 @@ impl Node {
     #[must_use]
     pub fn is_silent(&self, worker: usize) -> bool {
         self.context.peers.get(worker).is_none_or(|peer| peer.is_silent_for(Duration::ZERO))
+    }
+
+    /// Whether a quorum has just confirmed that it knows no later run than this worker does. That is false after a pause or in a
+    /// partition, before the others can have gone on without it. Each call asks those again whose answers are getting old.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_up_to_date(&self) -> bool {
+        let Some(failover_timeout) = self.context.failover_timeout else { return true };
+        let age_max = greeting::INTERVAL.min(failover_timeout / 2);
+        let run = self.context.log.state().run;
+
+        let mut confirming = Vec::new();
+        for peer in self.context.others() {
+            let state = peer.state();
+            let Some(answer) = &state.answer else { continue };
+            let age = state.asked.elapsed();
+            if age < age_max && answer.run <= run {
+                confirming.push(peer.ordinal);
+            }
+            if age >= age_max / 2 {
+                peer.greet.notify_one();
+            }
+        }
+        self.context.is_quorum_with(confirming.into_iter())
     }
 
     /// Whether a worker is among [`Config::absent`].

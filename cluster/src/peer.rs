@@ -31,6 +31,8 @@ pub(crate) struct PeerState {
     pub advertised: Option<SocketAddr>,
     /// Its answer to the last greeting, if that was accepted.
     pub answer: Option<Answer>,
+    /// When that greeting was sent. The answer may have waited for as long as this process was paused.
+    pub asked: Instant,
     /// Its last answer came from another group of this job and epoch.
     pub is_in_other_group: bool,
     /// Its last answer came from a process that is ready to run, but whose volume is not part of this worker's group.
@@ -61,6 +63,7 @@ impl Peer {
             address,
             advertised: None,
             answer: None,
+            asked: Instant::now(),
             is_in_other_group: false,
             is_outsider: false,
             was_greeted: false,

@@ -1,6 +1,7 @@
 //! Seats that move, and groups that form anew.
 
 use std::fs;
+use std::time::Duration;
 
 use tiderace_protocol::{Cause, Outcome};
 
@@ -94,4 +95,19 @@ fn a_majority_of_emptied_volumes_and_a_missing_log_get_a_new_group() {
     job.start(2);
     job.await_holders(&[0, 1, 2]);
     assert_ne!(group_id(&job, 0), group);
+}
+
+#[test]
+fn a_worker_is_up_to_date_only_while_a_quorum_answers() {
+    let mut job = Job::new(3);
+    for worker in 0..3 {
+        job.start_with(worker, |config| config.failover_timeout = Some(Duration::from_secs(60)));
+    }
+    job.await_holders(&[0, 1, 2]);
+    wait_until("a confirmation", || job.node(0).is_up_to_date());
+
+    // Like a paused process, it has not noticed that the others are silent.
+    job.vanish(1);
+    job.vanish(2);
+    wait_until("the confirmation to expire", || !job.node(0).is_up_to_date());
 }

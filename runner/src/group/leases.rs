@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::{Code, Diagnostic};
-use tiderace_cluster::Readiness;
-use tiderace_protocol::Lease;
+use tiderace_cluster::{Node, Readiness};
+use tiderace_protocol::{Lease, Outcome};
 
 use super::{Group, diagnostic};
 
@@ -75,6 +75,21 @@ impl Group {
             lease.filter(|lease| is_wanted && lease.process == process).map(|lease| (worker, lease.number))
         };
         Leases { process, numbers: node.log().state().leases.iter().enumerate().filter_map(held).collect() }
+    }
+
+    /// Returns a function that tells whether a worker's present lease is known to hold, so that no other process can have a newer
+    /// checkpoint of it.
+    #[doc(hidden)]
+    pub fn lease_check(&self, worker: usize) -> impl Fn() -> bool + Send + Sync + use<> {
+        let lease_in = move |node: &Node| node.log().state().leases.get(worker).copied().flatten();
+        let held = lease_in(&self.node());
+        let current = Arc::downgrade(&self.node);
+        move || {
+            let Some(node) = current.upgrade().map(|current| current.get()) else { return false };
+            // The others may have left a job that has finished.
+            let has_finished = || node.log().state().last_outcome == Some(Outcome::Finished);
+            (node.is_up_to_date() || has_finished()) && lease_in(&node) == held
+        }
     }
 
     /// The lost workers that this process runs.

@@ -8,7 +8,7 @@ use datafusion::common::ScalarValue;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::time::Zone;
 use tiderace_planner::plan::JobPlan;
-use tiderace_runtime::runtime::{FeedReader, ViewFeed};
+use tiderace_runtime::runtime::{FeedEvent, FeedReader, ViewFeed};
 
 use crate::query::Executor;
 use crate::store::space::Space;
@@ -79,6 +79,19 @@ impl Views {
         drop(self.store.published.subscribe().wait_for(|published| published.has_ended).await);
     }
 
+    /// Makes reads wait while `is_current` is false, as another process may then serve newer versions. Only the first call counts.
+    #[doc(hidden)]
+    pub fn confirm_reads_with(&self, is_current: impl Fn() -> bool + Send + Sync + 'static) {
+        self.store.is_current.get_or_init(|| Box::new(is_current));
+    }
+
+    /// Whether rows could not be read back from disk. Only a new run has them again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.store.space.check().is_err()
+    }
+
     /// Pins a version. Waits a few seconds if there is none yet.
     pub async fn snapshot(&self, read: Read) -> Result<Snapshot> {
         self.store.snapshot(read, &[]).await
@@ -144,7 +157,13 @@ impl Views {
 fn copy(store: &Arc<Store>, mut reader: FeedReader) -> Result<()> {
     let mut writer = Writer::new(store.clone());
     while let Some(event) = reader.next() {
-        writer.apply(event?)?;
+        let event = event?;
+        if let FeedEvent::Committed(checkpoint) = event
+            && !reader.is_consistent()
+        {
+            writer.skip(checkpoint);
+        }
+        writer.apply(event)?;
         while let Some(view) = writer.enforce_budget()? {
             reader.cancel(view);
         }

@@ -50,6 +50,11 @@ impl<'a> Listening<'a> {
             .then(|| self.listen.announcement(self.name, self.plan, is_running, format))
     }
 
+    /// See [`Server::restart_reason`].
+    pub fn restart_reason(&self, job: &Job) -> Option<&'static str> {
+        self.server.restart_reason(job)
+    }
+
     pub fn show_failure(&self, error: &Diagnostic) {
         self.server.show_last_failure(&self.secrets.redact_diagnostic(error.clone()));
     }

@@ -60,7 +60,8 @@ impl Restarts {
         self.begin(TableWatch::check(plan).and(Some(CHANGED)))
     }
 
-    fn begin(&self, why: Option<&str>) -> Option<String> {
+    /// Makes a restart due if there is a reason, and returns what to tell the user.
+    pub fn begin(&self, why: Option<&str>) -> Option<String> {
         why.map(|why| format!("restarting: {why}")).inspect(|_| self.is_due.set(true))
     }
 

@@ -115,7 +115,12 @@ impl tiderace_runner::Events for Watch<'_, '_> {
             None if self.socket.as_ref().is_some_and(Socket::is_asked_to_stop) => self.drain(STOP_REQUESTED),
             None if plan.has_reached_limits(&now) => stop.request(Stop::Drain),
             None if plan.graph.is_abandoned() => self.drain("stopping: the output pipe was closed"),
-            None => restarts.poll(self.restore).iter().for_each(|why| self.drain(why)),
+            None => {
+                let for_views = || restarts.begin(self.listening.as_ref()?.restart_reason(job));
+                if let Some(why) = restarts.poll(self.restore).or_else(for_views) {
+                    self.drain(&why);
+                }
+            }
             _ => {}
         }
         None

@@ -286,8 +286,8 @@ impl<'a> Setup<'a> {
     /// Opens the views and webhooks of a run to clients.
     pub fn open(&self, host: &Host, plan: &JobPlan) -> Result<Option<ViewFeed>, Diagnostic> {
         self.note_slots(host, plan);
-        let is_first = host.group().is_some_and(|group| group.ordinal == 0);
-        host.server().filter(|_| is_first).map(|server| server.start_run(plan, &self.serving)).transpose()
+        let first = host.group().filter(|group| group.ordinal == 0);
+        host.server().zip(first).map(|(server, group)| server.start_leased_run(plan, &self.serving, group)).transpose()
     }
 }
 

@@ -9,9 +9,10 @@ use tiderace_access::Access;
 use tiderace_console::{Column, Console, QueryFn, QueryResult, Sample};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::ViewFeed;
+use tiderace_engine::runtime::{Job, ViewFeed};
 use tiderace_engine::sync::lock;
 use tiderace_pgwire::JobInfo;
+use tiderace_runner::group::Group;
 use tiderace_views::{Options, ViewStatus, Views};
 use tiderace_webhook::Webhooks;
 
@@ -71,6 +72,22 @@ impl Server {
         self.sql.start_run(views.clone(), JobInfo::new(plan).with_status(move || lock(&status).clone()));
         *lock(&self.views) = Some(views);
         Ok(feed)
+    }
+
+    /// Like [`Self::start_run`], where another process may take over: reads are answered only while this one's lease holds.
+    pub fn start_leased_run(&self, plan: &JobPlan, resources: &Resources, group: &Group) -> Result<ViewFeed> {
+        let feed = self.start_run(plan, resources)?;
+        if let Some(views) = lock(&self.views).as_ref().filter(|_| group.has_failover()) {
+            views.confirm_reads_with(group.lease_check(0));
+        }
+        Ok(feed)
+    }
+
+    /// Why the views need a new run. That waits for a checkpoint, so that the job gets ahead even if the disk stays bad.
+    pub fn restart_reason(&self, job: &Job) -> Option<&'static str> {
+        let is_damaged = lock(&self.views).as_ref().is_some_and(Views::is_damaged);
+        let is_due = is_damaged && job.checkpoint_stats().is_some_and(|checkpoints| checkpoints.completed > 0);
+        is_due.then_some("served rows are damaged on disk, and must be loaded again")
     }
 
     /// Closes the SQL connections: the next run may undo what they have seen.

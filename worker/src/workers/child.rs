@@ -332,7 +332,11 @@ impl tiderace_runner::Events for Reporter {
             listen.iter().try_for_each(|listen| ingest::attach_without_port(plan, listen.resources.ingest_folder.as_deref()))?;
             return Ok(None);
         }
-        server.get().zip(job.listen.as_ref()).map(|(server, listen)| server.start_run(plan, &listen.resources)).transpose()
+        server
+            .get()
+            .zip(job.listen.as_ref())
+            .map(|(server, listen)| server.start_leased_run(plan, &listen.resources, &self.group))
+            .transpose()
     }
 
     fn running(&mut self, run: &Run) -> Option<RunEnd> {
@@ -349,7 +353,9 @@ impl tiderace_runner::Events for Reporter {
             notes.push(format!("waiting for {now}"));
         }
         notes.into_iter().for_each(|note| self.child.report(&Report::Note(note)));
-        None
+
+        let server = self.child.server.get().filter(|_| self.is_own() && !self.child.stop.is_requested())?;
+        server.restart_reason(&run.job).map(|reason| RunEnd::Interrupted(reason.to_owned()))
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {

@@ -451,13 +451,24 @@ impl Coordinator {
     /// This worker's output of the stored checkpoint, without what sinks hold back.
     fn batch_of(&self, stored: &Checkpoint, part: &Part) -> Result<Batch> {
         let mut batch = self.publisher.tables.batch(stored.version, stored.time_us, &part.pieces);
-        let listeners = self.followers.iter().map(|(_, source)| source.capabilities().checkpoint_listener);
-        let is_consistent =
-            listeners.zip(&self.collected().positions).all(|(one, at)| one.is_none_or(|one| one.is_consistent(at)));
-        if !is_consistent {
+        if !self.is_consistent() {
             self.publisher.hold_back(&mut batch)?;
         }
         Ok(batch)
+    }
+
+    /// Whether no source is within a snapshot or a transaction at the last cut. Sinks and views commit only such checkpoints.
+    fn is_consistent(&self) -> bool {
+        let listeners = self.followers.iter().map(|(_, source)| source.capabilities().checkpoint_listener);
+        listeners.zip(&self.collected().positions).all(|(one, at)| one.is_none_or(|one| one.is_consistent(at)))
+    }
+
+    /// The same for the state that the cores have loaded. A source that starts again has emptied what depends on it.
+    pub(crate) fn resumes_consistent(&self) -> bool {
+        let starts_again = |(name, source): &(String, SourceRef)| {
+            source.capabilities().begins_with_snapshot && !self.directory.has_position_of(name)
+        };
+        self.directory.found.is_none() || self.is_consistent() && !self.followers.iter().any(starts_again)
     }
 
     fn published(&self, batch: &Batch, has_all_pieces: bool) -> Result<()> {
@@ -483,7 +494,7 @@ impl Coordinator {
         self.directory.clean(&stored)?;
         self.take_held();
         self.control.checkpoints.completed(stored.version, stored.time_us);
-        self.control.feed.committed(stored.version);
+        self.control.feed.completed(stored.version, self.is_consistent());
         self.next_cut.store(next_cut.0, Ordering::Release);
         self.complete.store(stored.version, Ordering::Release);
         tracing::debug!(version = stored.version, "a checkpoint is complete");

@@ -22,7 +22,7 @@ use crate::connect::CoreInit;
 use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::exchange::{Exchange, Links};
-use crate::feed::{Lane, Router};
+use crate::feed::Lane;
 use crate::graph::{Graph, Role};
 use crate::ids::CoreId;
 use crate::job::control::{Control, at_node};
@@ -108,7 +108,7 @@ impl Core {
         let mut env = (plan.env)(id);
         let downtime_us = down_since_us.map(|since_us| env.now_us().saturating_sub(since_us).max(0));
         let states = saved.as_deref();
-        let restored = checkpoints.as_ref().map_or(0, |checkpoints| start_feed(&plan.control.feed, id, checkpoints, states));
+        let restored = checkpoints.as_ref().map_or(0, |checkpoints| start_feed(plan, id, checkpoints, states));
         let paces = paces(graph, init);
         let mut nodes = Vec::with_capacity(graph.nodes.len());
         for (at, node) in graph.nodes.iter().enumerate() {
@@ -258,10 +258,10 @@ impl Core {
 
 /// Tells the feed where checkpoints stand. Returns the first one in which the views agree with each other: after an edit, a view
 /// may get its rows only in the first epoch.
-fn start_feed(feed: &Router, core: CoreId, checkpoints: &CoreCheckpoints, states: Option<&[NodeState]>) -> u64 {
+fn start_feed(plan: &CorePlan, core: CoreId, checkpoints: &CoreCheckpoints, states: Option<&[NodeState]>) -> u64 {
     let next = checkpoints.version();
-    feed.set_next_checkpoint(core, next);
-    feed.committed(next - 1);
+    plan.control.feed.set_next_checkpoint(core, next);
+    plan.control.feed.completed(next - 1, plan.checkpoints.as_deref().is_none_or(Coordinator::resumes_consistent));
     let has_backfills = states.unwrap_or_default().iter().any(|node| !node.backfills.is_empty());
     if has_backfills { next } else { next - 1 }
 }

@@ -22,6 +22,7 @@ pub struct FeedReader {
     queue: Receiver<Queued>,
     router: Option<Arc<Router>>,
     views: usize,
+    is_consistent: bool,
 }
 
 /// The end of an epoch of one view on one core.
@@ -58,12 +59,18 @@ impl ViewFeed {
     #[must_use]
     pub fn new(views: Vec<String>) -> (Self, FeedReader) {
         let (sender, queue) = channel();
-        let reader = FeedReader { queue, router: None, views: views.len() };
+        let reader = FeedReader { queue, router: None, views: views.len(), is_consistent: true };
         (Self { views, queue: sender }, reader)
     }
 }
 
 impl FeedReader {
+    /// Whether no source was within a snapshot or a transaction at the checkpoint of the last [`FeedEvent::Committed`].
+    #[must_use]
+    pub fn is_consistent(&self) -> bool {
+        self.is_consistent
+    }
+
     /// Tells all cores to stop sending a view. Events that are on their way still arrive.
     pub fn cancel(&self, view: usize) {
         self.router.iter().for_each(|router| router.cancel(view));
@@ -79,7 +86,10 @@ impl Iterator for FeedReader {
                 let cores = self.router.insert(router).cores();
                 return Some(Ok(FeedEvent::Started { cores, has_checkpoints }));
             }
-            Queued::Committed(version) => return Some(Ok(FeedEvent::Committed(version))),
+            Queued::Completed { version, is_consistent } => {
+                self.is_consistent = is_consistent;
+                return Some(Ok(FeedEvent::Committed(version)));
+            }
             Queued::Sent(view, core, payload) => (view, core, payload),
             Queued::Ended => return None,
         };

@@ -39,7 +39,7 @@ struct SendingCore {
 pub(super) enum Queued {
     Started { router: Arc<Router>, has_checkpoints: bool },
     Sent(usize, CoreId, Payload),
-    Committed(u64),
+    Completed { version: u64, is_consistent: bool },
     Ended,
 }
 
@@ -125,8 +125,8 @@ impl Router {
         self.sender(core).next_checkpoint.store(version, Ordering::Relaxed);
     }
 
-    pub fn committed(&self, version: u64) {
-        self.enqueue(Queued::Committed(version));
+    pub fn completed(&self, version: u64, is_consistent: bool) {
+        self.enqueue(Queued::Completed { version, is_consistent });
     }
 
     pub fn end(&self) {

@@ -63,11 +63,27 @@ impl Follower {
         Self { space: Space::new(options), served: None, retired: Vec::new() }
     }
 
-    /// Applies a [`ReplicaStream`](super::ReplicaStream) until it ends or fails. The last version stays readable. Blocks.
+    /// Applies a [`ReplicaStream`](super::ReplicaStream) until it ends or fails. Blocks. The last version stays readable, unless
+    /// the copy is damaged or has no room: then the next stream loads it from the start.
     pub fn follow(&mut self, input: &mut dyn io::Read, report: &mut dyn FnMut(Followed<'_>)) -> Result<()> {
+        let outcome = self.apply_stream(input, report);
+        if let Err(error) = self.space.check().and_then(|()| outcome.clone())
+            && error.code == Code::ViewNotServed
+        {
+            let retired = self.retired.drain(..).map(|(_, replica)| replica);
+            for replica in retired.chain(self.served.take()) {
+                replica.publisher.store.abandon(&error.message);
+            }
+            self.space = Space::new(self.space.options.clone());
+            return Err(error);
+        }
+        outcome
+    }
+
+    fn apply_stream(&mut self, input: &mut dyn io::Read, report: &mut dyn FnMut(Followed<'_>)) -> Result<()> {
         let mut next = || match frame::read(input) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-            frame => frame.map(Some).map_err(|error| Diagnostic::new(Code::ViewNotServed, error.to_string())),
+            frame => frame.map(Some).map_err(|error| invalid(&format!("an unreadable frame: {error}"))),
         };
         let mut loading = match next()? {
             Some(Frame::Note(Note::Catalog(catalog))) if catalog.format == FORMAT => self.open(catalog)?,
@@ -76,6 +92,8 @@ impl Follower {
         };
         let mut received = Received::default();
         while let (Some(frame), Some(replica)) = (next()?, loading.as_mut().or(self.served.as_mut())) {
+            // A query may have found it.
+            self.space.check()?;
             let (is_current, is_complete) = match frame {
                 Frame::Rows(view, block) => replica.add_rows(&mut received, view, &block).map(|()| (false, false))?,
                 Frame::Note(Note::Heartbeat { has_ended }) => (has_ended && !received.base.is_empty(), false),

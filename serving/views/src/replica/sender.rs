@@ -58,7 +58,15 @@ impl ReplicaStream {
     /// Waits for the next frame, for about a second at most.
     pub async fn next(&mut self) -> Result<Vec<u8>> {
         let mut updates = self.store.published.subscribe();
+        // Later versions only add to what a reader has, but the first replaces it.
+        if self.sent == [None, None] {
+            self.store.confirm().await?;
+        }
         loop {
+            // A reader keeps its own rows until the next run.
+            if !updates.borrow().lacks_checkpoints {
+                self.store.space.check()?;
+            }
             let (part, bytes) = if let Some(reading) = &mut self.reading {
                 let Ok(read) = timeout(HEARTBEAT, reading).await else {
                     return Ok(frame::note(&Note::Heartbeat { has_ended: false }));

@@ -16,8 +16,8 @@ pub(crate) mod version;
 mod writer;
 mod writes;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tiderace_base::error::{Code, Diagnostic, Result};
@@ -39,6 +39,9 @@ use crate::{ViewInfo, ViewState, ViewStatus};
 
 /// How long a reader waits for the first version of a run.
 const LOAD_WAIT: Duration = Duration::from_secs(10);
+/// How long it waits for the other workers to confirm that this one still serves the job, and how often it looks.
+const CONFIRM_WAIT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 10 });
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Views are numbered as in `infos`.
 pub(crate) struct Store {
@@ -51,6 +54,8 @@ pub(crate) struct Store {
     pub published: watch::Sender<Published>,
     pub space: Arc<Space>,
     pub decoded: DecodedSteps,
+    /// See [`Views::confirm_reads_with`](crate::Views::confirm_reads_with).
+    pub is_current: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -130,6 +135,7 @@ impl Store {
                 has_ended: false,
             }),
             decoded: DecodedSteps::default(),
+            is_current: OnceLock::new(),
             infos,
             space,
         })
@@ -187,6 +193,15 @@ impl Store {
         self.published.send_modify(|published| published.has_ended = true);
     }
 
+    /// Frees all rows, and tells their readers why.
+    pub fn abandon(&self, reason: &str) {
+        for view in self.copied() {
+            self.stop(view, reason, "use another reader until this one has loaded the views again");
+        }
+        self.clear();
+        self.end(Ok(()));
+    }
+
     fn stop(&self, view: usize, reason: &str, hint: &str) {
         let error = self.not_served(view, reason).hint(hint);
         tracing::warn!(code = %error.code, "{}; {hint}", error.message);
@@ -200,14 +215,32 @@ impl Store {
         Diagnostic::new(Code::ViewNotServed, format!("materialized view `{}` is not served: {reason}", self.infos[view].name))
     }
 
+    /// Waits until no other process can have newer versions.
+    pub async fn confirm(&self) -> Result<()> {
+        let Some(is_current) = self.is_current.get() else { return Ok(()) };
+        let began = tokio::time::Instant::now();
+        while !is_current() {
+            if began.elapsed() >= CONFIRM_WAIT {
+                let message = "the views may be outdated: the other workers have not confirmed that this one still serves them";
+                return Err(Diagnostic::new(Code::ViewNotServed, message).hint("connect again"));
+            }
+            tokio::time::sleep(CONFIRM_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Waits for the first version for a while, and then for one with `writes` for as long as it takes.
     pub async fn snapshot(&self, read: Read, writes: &[WriteToken]) -> Result<Snapshot> {
+        self.confirm().await?;
         if let Some(outcome) = self.try_snapshot(&self.published.borrow(), read).filter(|_| writes.is_empty()) {
             return outcome;
         }
         let mut updates = self.published.subscribe();
         let loading = |_| {
-            let awaited = if read == Read::Latest { "finished its first epoch" } else { "completed a checkpoint" };
+            let awaited = match read {
+                Read::Latest => "finished its first epoch",
+                Read::Committed => "completed a checkpoint with whole snapshots and transactions of its sources",
+            };
             Diagnostic::new(Code::ViewNotServed, format!("the views are loading: the job has not {awaited} yet"))
                 .hint("try again shortly")
         };

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::error::Result;
 
 use super::block::{Block, Entries, Entry};
 use super::space::{PAGE_BYTES, Space};
@@ -71,14 +71,10 @@ impl Run {
             Place::Memory(block) => return Ok(Cow::Borrowed(block)),
             Place::Disk { first_page, length, checksum } => (*first_page as usize, *length as usize, *checksum),
         };
-        let failed = |reason: String| {
-            Diagnostic::new(Code::ViewNotServed, format!("cannot read served rows from disk: {reason}"))
-                .hint("check the disk, and restart the process that serves them")
-        };
         let mut bytes = vec![0; length];
-        self.space.read(&self.pages[first_page..], &mut bytes).map_err(|error| failed(error.to_string()))?;
+        self.space.read(&self.pages[first_page..], &mut bytes).map_err(|error| self.space.report_damage(&error))?;
         let block = (crc32c::crc32c(&bytes) == checksum).then(|| Block::parse(bytes.into())).flatten();
-        block.map(Cow::Owned).ok_or_else(|| failed("a block is damaged".to_owned()))
+        block.map(Cow::Owned).ok_or_else(|| self.space.report_damage(&"a block is damaged"))
     }
 
     /// At the first row that is not below `key`, or backward at the last one below it. Weights are multiplied by `sign`.

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 
 use crate::Options;
@@ -25,6 +26,8 @@ pub(crate) struct Space {
     file: OnceLock<File>,
     pages: Mutex<Pages>,
     has_warned: AtomicBool,
+    /// The first failure to read a block.
+    damage: OnceLock<Diagnostic>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +50,20 @@ impl Space {
     pub fn new(options: Options) -> Arc<Self> {
         let history_disk_bytes = HISTORY_DISK_BYTES_MAX.min(options.spill_folder.as_deref().map_or(0, available_bytes) / 16);
         let (memory_bytes, file, pages, has_warned) = Default::default();
-        Arc::new(Self { options, memory_bytes, history_disk_bytes, file, pages, has_warned })
+        Arc::new(Self { options, memory_bytes, history_disk_bytes, file, pages, has_warned, damage: OnceLock::new() })
+    }
+
+    /// Records that a block cannot be read, and returns the error.
+    pub fn report_damage(&self, reason: &dyn std::fmt::Display) -> Diagnostic {
+        let error = Diagnostic::new(Code::ViewNotServed, format!("cannot read served rows from disk: {reason}"))
+            .hint("check the disk; a reader or a job with checkpoints loads them again, and any other job must be restarted");
+        self.damage.get_or_init(|| error.clone());
+        error
+    }
+
+    /// Fails if a block could not be read.
+    pub fn check(&self) -> Result<()> {
+        self.damage.get().cloned().map_or(Ok(()), Err)
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Turns the feed's events into versions, and keeps them within the memory budget.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tiderace_base::error::Result;
@@ -26,6 +26,8 @@ pub(crate) struct Writer {
     uncommitted: VecDeque<(u64, Arc<Version>)>,
     /// The newest complete checkpoint.
     complete: Option<u64>,
+    /// The checkpoints that committed reads must not see.
+    skipped: BTreeSet<u64>,
 }
 
 struct ViewCopy {
@@ -63,7 +65,20 @@ impl ViewCopy {
 impl Writer {
     pub fn new(store: Arc<Store>) -> Self {
         let (views, epochs, uncommitted) = Default::default();
-        Self { publisher: Publisher::new(store.clone()), store, views, epochs, uncommitted, complete: None }
+        Self {
+            publisher: Publisher::new(store.clone()),
+            store,
+            views,
+            epochs,
+            uncommitted,
+            complete: None,
+            skipped: BTreeSet::new(),
+        }
+    }
+
+    /// Call it before the event of a checkpoint that has only a part of a source's snapshot or transaction.
+    pub fn skip(&mut self, checkpoint: u64) {
+        self.skipped.insert(checkpoint);
     }
 
     pub fn apply(&mut self, event: FeedEvent) -> Result<()> {
@@ -123,6 +138,8 @@ impl Writer {
         if let Some((_, version)) = self.uncommitted.back().filter(|(first, _)| unfinished == ENDED && *first <= complete) {
             self.commit(complete, version.clone())?;
         }
+        let oldest = if unfinished == ENDED { complete } else { self.uncommitted.front().map_or(0, |(first, _)| *first) };
+        self.skipped.retain(|checkpoint| *checkpoint >= oldest);
         Ok(())
     }
 
@@ -146,6 +163,9 @@ impl Writer {
     }
 
     fn commit(&mut self, checkpoint: u64, version: Arc<Version>) -> Result<()> {
+        if self.skipped.contains(&checkpoint) {
+            return Ok(());
+        }
         let head = Snapshot { version: Some(version), time: checkpoint };
         let changed = self.publisher.compare(Read::Committed, &head)?;
         self.publisher.publish(Read::Committed, head, &changed, None)

@@ -48,8 +48,8 @@ impl Events for TakenOver {
             return Ok(None);
         }
         self.tables = TableWatch::start(plan)?;
-        match self.host.clients().and_then(|clients| clients.take_over(&self.host)) {
-            Some(server) => server.start_run(plan, &self.serving).map(Some),
+        match self.host.clients().and_then(|clients| clients.take_over(&self.host)).zip(self.host.group()) {
+            Some((server, group)) => server.start_leased_run(plan, &self.serving, group).map(Some),
             None => ingest::attach_without_port(plan, self.serving.ingest_folder.as_deref()).map(|()| None),
         }
     }
@@ -58,9 +58,11 @@ impl Events for TakenOver {
         self.host.clients().into_iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
     }
 
-    fn running(&mut self, _run: &Run) -> Option<RunEnd> {
-        self.host.note_tables(self.tables.as_ref()?.change()?);
-        None
+    fn running(&mut self, run: &Run) -> Option<RunEnd> {
+        if let Some(change) = self.tables.as_ref().and_then(TableWatch::change) {
+            self.host.note_tables(change);
+        }
+        self.host.end_for_views(self.ordinal, &run.job)
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
@@ -203,7 +205,8 @@ impl Events for Reporter<'_> {
         let for_secrets = || lock(&host.facts).retry.as_mut()?.end_for_new_secrets(&connectors);
         let for_memory =
             || pod_memory::filled_by_state(&job.progress().cores, machine::memory_held_bytes()?, self.run.available_bytes?);
-        (!host.is_asked_to_stop()).then(for_secrets).flatten().or_else(|| for_memory().map(RunEnd::Failed))
+        let end = (!host.is_asked_to_stop()).then(for_secrets).flatten();
+        end.or_else(|| for_memory().map(RunEnd::Failed)).or_else(|| host.end_for_views(self.group.ordinal, job))
     }
 
     fn settled(&mut self, run: &Run) {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::runtime::Job;
+use tiderace_runner::RunEnd;
 
 use super::{Clients, Host, lock};
 use crate::serving::Server;
@@ -19,6 +21,12 @@ impl Host {
     /// Only the process that runs worker 0 has one.
     pub fn server(&self) -> Option<Arc<Server>> {
         self.clients()?.server()
+    }
+
+    /// Ends the run of worker 0 if its views need a new one.
+    pub(super) fn end_for_views(&self, worker: usize, job: &Job) -> Option<RunEnd> {
+        let reason = self.server().filter(|_| worker == 0)?.restart_reason(job)?;
+        (!self.is_asked_to_stop()).then(|| RunEnd::Interrupted(reason.to_owned()))
     }
 
     /// Shows the console why earlier processes have failed. The stored messages may quote a row, so it gets the code's title.

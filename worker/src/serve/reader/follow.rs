@@ -31,6 +31,8 @@ pub(in crate::serve) struct Progress {
     pub up_to_date: Instant,
     /// Why it isn't following the job.
     pub obstacle: Option<String>,
+    /// Why it has failed to follow a job that was there, since it was last up to date.
+    pub fault: Option<String>,
 }
 
 pub(super) struct Link {
@@ -50,10 +52,14 @@ impl Link {
                 follower.follow(&mut input, &mut |event| self.note(&event))
             });
             let error = outcome.err().unwrap_or_else(|| lost("the connection has ended"));
+            let is_absent = error.code == Code::SourceUnavailable;
+            if !is_absent {
+                lock(&self.progress).fault = Some(error.message.clone());
+            }
             if lock(&self.progress).obstacle.replace(error.message.clone()).as_ref() != Some(&error.message) {
                 tracing::warn!(code = %error.code, hint = error.hint, "waiting for the job: {}", error.message);
             }
-            std::thread::sleep(if error.code == Code::SourceUnavailable { RETRY_INTERVAL } else { FAILURE_INTERVAL });
+            std::thread::sleep(if is_absent { RETRY_INTERVAL } else { FAILURE_INTERVAL });
         }
     }
 
@@ -80,6 +86,7 @@ impl Link {
     fn note(&self, event: &Followed<'_>) {
         let mut progress = lock(&self.progress);
         progress.up_to_date = Instant::now();
+        progress.fault = None;
         if progress.obstacle.take().is_some() {
             tracing::info!("following the job");
         }

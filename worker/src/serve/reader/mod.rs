@@ -130,6 +130,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
             views: None,
             up_to_date: Instant::now(),
             obstacle: Some("its views".to_owned()),
+            fault: None,
         })),
         server: sql_server("", access.clone()).with_connections_max(CONNECTIONS_MAX),
         runtime: tokio::runtime::Handle::current(),
@@ -174,12 +175,13 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
     Ok(())
 }
 
-/// A reader that has views is ready, however old they are.
+/// While the job is away, a reader that has views is ready, however old they are. One that falls behind by its own fault is not.
 fn health_router(link: Arc<Link>, is_reload_failing: Arc<AtomicBool>) -> Router {
     let ready = async |State(link): State<Arc<Link>>| match &*lock(&link.progress) {
         Progress { views: None, obstacle, .. } => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("waiting for the job: {}\n", obstacle.as_deref().unwrap_or_default()))
         }
+        Progress { fault: Some(fault), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("cannot follow the job: {fault}\n")),
         _ => (StatusCode::OK, "ok\n".to_owned()),
     };
     let scrape = move |State(link): State<Arc<Link>>| {

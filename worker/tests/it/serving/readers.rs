@@ -1,6 +1,7 @@
 //! `tiderace read`, and jobs that read another job's view.
 
 use std::fs::File;
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -21,8 +22,12 @@ fn fixed_port(first: u16) -> u16 {
 
 /// Its `console` is its health port.
 fn start_reader(folder: &Path, job: &str) -> Served {
+    start_reader_on_disk(folder, job, folder)
+}
+
+fn start_reader_on_disk(folder: &Path, job: &str, disk: &Path) -> Served {
     let (log, mut command) = (folder.join("reader"), Command::new(env!("CARGO_BIN_EXE_tiderace")));
-    command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", folder);
+    command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", disk);
     let child = command.stdin(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
     let mut reader = Served { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
     let line = until("the reader's views", || {
@@ -34,9 +39,12 @@ fn start_reader(folder: &Path, job: &str) -> Served {
     reader
 }
 
+fn health(reader: &Served, path: &str) -> (u16, String) {
+    send(reqwest::Client::builder().no_proxy().build().unwrap().get(format!("{}{path}", reader.console))).unwrap()
+}
+
 fn staleness(reader: &Served) -> f64 {
-    let (_, page) =
-        send(reqwest::Client::builder().no_proxy().build().unwrap().get(format!("{}/metrics", reader.console))).unwrap();
+    let (_, page) = health(reader, "/metrics");
     page.lines().find_map(|line| line.strip_prefix("tiderace_reader_staleness_seconds ")).unwrap().parse().unwrap()
 }
 
@@ -125,6 +133,107 @@ fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() 
         drop(stop);
         assert_eq!(queries.join().unwrap(), ["4"]);
     });
+}
+
+/// Each order adds 1 MB to `wide`.
+const WIDE: &str = "CREATE MATERIALIZED VIEW wide AS SELECT amount, rpad(CAST(digit AS STRING), 100000, 'x') AS padded
+    FROM orders, (VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9)) AS digits (digit);";
+
+fn post_orders(job: &Served, amounts: std::ops::Range<u32>) {
+    for amount in amounts {
+        let body = format!(r#"{{"customer": "ann", "amount": {amount}}}"#);
+        until("the order to be accepted", || holds(job.post("orders", &body).0 == 200, job.log()));
+    }
+}
+
+/// Overwrites the rows that a process has moved to its file without a name.
+fn damage_served_rows(server: &Served, folder: &Path) {
+    for entry in std::fs::read_dir(format!("/proc/{}/fd", server.child.id())).unwrap().flatten() {
+        let target = std::fs::read_link(entry.path()).unwrap_or_default();
+        if target.starts_with(folder.canonicalize().unwrap()) && target.to_string_lossy().ends_with("(deleted)") {
+            let bytes = entry.path().metadata().unwrap().len();
+            File::options().write(true).open(entry.path()).unwrap().write_all(&vec![1; bytes as usize]).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_reader_without_room_is_not_ready_until_it_has_loaded_the_views_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = Served::start(folder.path(), &format!("{SHOP}{WIDE}"), &["--checkpoint-dir=c"]);
+    let disk = folder.path().join("missing");
+    let reader = start_reader_on_disk(folder.path(), &job.http, &disk);
+    assert_eq!(health(&reader, "/readyz").0, 200);
+
+    post_orders(&job, 0..14);
+    until("the reader to be unready", || holds(health(&reader, "/readyz").0 == 503, reader.log()));
+    assert!(reader.query("TABLE totals").is_err_and(|error| error.contains("TR-6005")));
+
+    std::fs::create_dir(&disk).unwrap();
+    reader.await_rows("TABLE totals", &["ann|91"]);
+    assert_eq!(health(&reader, "/readyz").0, 200);
+}
+
+#[test]
+fn a_job_and_a_reader_load_their_rows_again_when_these_are_damaged_on_disk() {
+    const ALL_ROWS: &str = "SELECT count(*), min(length(padded)) FROM wide";
+    let folder = tempfile::tempdir().unwrap();
+    let ports = [format!("--http-port={}", fixed_port(21_700)), format!("--sql-port={}", fixed_port(21_750))];
+    let flags = [&ports[0], &ports[1], "--checkpoint-dir=c", "--serving-memory=16Mi"];
+    let job = Served::start(folder.path(), &format!("{SHOP}{WIDE}"), &flags);
+    let reader = start_reader(folder.path(), &job.http);
+    post_orders(&job, 0..8);
+
+    for server in [&reader, &job] {
+        server.await_rows(ALL_ROWS, &["80|100000"]);
+        until("a damaged block", || {
+            damage_served_rows(server, folder.path());
+            holds(server.query(ALL_ROWS).is_err(), server.log())
+        });
+        server.await_rows(ALL_ROWS, &["80|100000"]);
+    }
+    post_orders(&job, 8..9);
+    reader.await_rows("TABLE totals", &["ann|36"]);
+}
+
+#[cfg(feature = "flight")]
+#[test]
+fn committed_rows_stay_until_the_snapshot_of_a_resync_is_whole() {
+    let [first_folder, second_folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let port = fixed_port(21_800);
+    let start_first = || Served::start(first_folder.path(), SHOP, &[&format!("--sql-port={port}"), "--checkpoint-dir=c"]);
+    let sql = format!(
+        "SET 'checkpoint.interval' = '200ms';
+        CREATE TABLE totals (customer STRING, total BIGINT)
+          WITH (connector = 'tiderace', url = 'grpc://127.0.0.1:{port}', view = 'totals', password = '{PASSWORD}');
+        CREATE MATERIALIZED VIEW copied AS SELECT * FROM totals;"
+    );
+    let ports = [format!("--http-port={}", fixed_port(21_850)), format!("--sql-port={}", fixed_port(21_900))];
+    let first = start_first();
+    post_orders(&first, 5..6);
+    let second = Served::start(second_folder.path(), &sql, &[&ports[0], &ports[1], "--checkpoint-dir=c"]);
+    let reader = start_reader(second_folder.path(), &second.http);
+    reader.await_rows("SET tiderace.read = committed; TABLE copied", &["ann|5"]);
+    let mut subscriber = reader.connect().unwrap();
+    subscriber.query("SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE copied; FETCH s").unwrap();
+
+    // Without its source, the job takes checkpoints of an empty view.
+    drop(first);
+    let resync = crate::tiderace_with(&["resync", second_folder.path().join("c").to_str().unwrap(), "totals"], "");
+    assert_eq!(resync.exit, 0, "{}", resync.notes);
+    reader.await_rows("TABLE copied", &[]);
+    let checkpoint = || {
+        let rows = second.query("SHOW JOB")?;
+        rows.iter().find_map(|row| row.strip_prefix("last checkpoint|")?.parse::<u64>().ok()).ok_or(format!("{rows:?}"))
+    };
+    let before = until("a checkpoint", checkpoint);
+    until("more checkpoints", || holds(checkpoint()? > before + 2, second.log()));
+    assert_eq!(reader.query("SET tiderace.read = committed; TABLE copied").unwrap(), ["ann|5"]);
+
+    let first = start_first();
+    post_orders(&first, 2..3);
+    let changes = subscriber.query("FETCH s; FETCH s").unwrap();
+    assert_eq!(Vec::from_iter(changes.iter().map(|row| row.split_once('|').unwrap().1)), ["-1|ann|5", "1|ann|7"]);
 }
 
 #[cfg(feature = "flight")]

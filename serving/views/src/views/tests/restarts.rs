@@ -1,8 +1,10 @@
 //! Rows on disk, readers, and subscriptions that outlast a run.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
+use tiderace_base::error::Code;
 
 use super::*;
 use crate::store::block::Block;
@@ -140,6 +142,65 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
         checkpoint = job.epoch + 1;
     }
     assert_eq!(all_views.len(), 2);
+}
+
+#[tokio::test]
+async fn committed_reads_and_subscribers_skip_checkpoints_within_a_snapshot() {
+    for seed in 0..8 {
+        let folder = tempfile::tempdir().unwrap();
+        let mut random = Random(seed << 32);
+        let options = options(folder.path()).keep_history_in(Some(folder.path().join("history")));
+        let mut model = Model::new();
+        random.changes(&mut model, 50);
+        let mut subscriber = Default::default();
+        let mut job = restore(options.clone(), &model, 1);
+        resume(&job.views, &mut subscriber, usize::MAX).await;
+        job.epoch(&[], &[]);
+        let epoch = job.epoch;
+        drop(job);
+
+        // The next run has emptied the view, and fills it again.
+        let mut job = Fixture::with(1, options);
+        job.epoch = epoch - 1;
+        model.clear();
+        let mut committed = None;
+        for step in 0..12 {
+            let is_consistent = step > 2 && random.below(3) == 0 || step == 10;
+            if !is_consistent {
+                job.writer.skip(job.epoch + 1);
+            }
+            job.epoch(&random.changes(&mut model, 20 * step.min(1)), &[]);
+
+            // A checkpoint is published with the epoch after it.
+            match &committed {
+                Some(expected) => {
+                    assert_eq!(&select(&job.views, "SELECT * FROM v", Read::Committed).await, expected, "seed {seed}");
+                    resume(&job.views, &mut subscriber, usize::MAX).await;
+                    assert_eq!(&subscriber.1, expected, "seed {seed}");
+                }
+                None => assert!(job.views.snapshot(Read::Committed).now_or_never().is_none(), "seed {seed}"),
+            }
+            if is_consistent {
+                committed = Some(model.clone());
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_read_while_another_process_may_serve_the_job() {
+    let job = restore(Options::new(MEMORY_BYTES), &Model::from_iter(numbered(0..3, 0, 1)), 1);
+    let is_current = Arc::new(AtomicBool::new(false));
+    let shared = is_current.clone();
+    job.views.confirm_reads_with(move || shared.load(Ordering::Relaxed));
+    for read in [Read::Latest, Read::Committed] {
+        assert_eq!(job.views.snapshot(read).await.unwrap_err().code, Code::ViewNotServed);
+    }
+    assert!(job.views.subscribe_at("v", Delivered::default()).await.is_err());
+    assert!(job.views.replicate("job", |_| true).next().await.is_err());
+
+    is_current.store(true, Ordering::Relaxed);
+    assert_eq!(select(&job.views, "SELECT * FROM v", Read::Committed).await.len(), 3);
 }
 
 #[test]
