@@ -27,6 +27,7 @@ use crate::tree::{PlanWalk, Walk};
 /// A view as other queries read it.
 #[derive(Debug)]
 pub(crate) struct View {
+    pub name: String,
     /// The plan as written, over the columns of its inputs. Time rules are applied by the session that reads the view.
     plan: LogicalPlan,
     /// With types and times resolved for the zone in which it was created.
@@ -49,9 +50,10 @@ impl TableSource for View {
 
 impl View {
     /// A view of `plan`, which is `analyzed` for `zone`; `schema` has its columns.
-    pub(crate) fn new(plan: LogicalPlan, analyzed: LogicalPlan, zone: Zone, schema: SchemaRef, span: Span) -> Self {
+    pub(crate) fn new(name: String, plan: LogicalPlan, analyzed: LogicalPlan, zone: Zone, schema: SchemaRef, span: Span) -> Self {
         let long_columns = long_numbers::of_view(&analyzed);
-        Self { plan, analyzed, zone, schema, span, expanded: Mutex::default(), is_proven: AtomicBool::new(false), long_columns }
+        let (expanded, is_proven) = (Mutex::default(), AtomicBool::new(false));
+        Self { name, plan, analyzed, zone, schema, span, expanded, is_proven, long_columns }
     }
 
     /// The plan as written.

@@ -5,9 +5,38 @@ use std::collections::BTreeMap;
 use super::join_orders::stored_joins;
 use super::outline::Outline;
 use super::pairing::{Partner, pair};
+use super::search::Candidate;
 use crate::job::JobPlan;
-use crate::job::planner::Inherited;
+use crate::job::planner::{Inherited, KeptChoices};
 use crate::stream::aggregate::group::{groupings, split_distincts};
+
+/// The choices of `best` with the checks that `old` has behind its changelogs; `None` if it has them already.
+pub(super) fn with_stored_checks(best: &Candidate, old: &JobPlan) -> Option<KeptChoices> {
+    let mut checks = old.checks.clone();
+    checks.retain(|table, stored| best.plan.checks.get(table) != Some(stored));
+    (!checks.is_empty()).then(|| KeptChoices { checks, ..best.plan.kept_choices().clone() })
+}
+
+/// The choices of `best` with the views shared as in `old`; `None` if they are already, or if the user has changed the setting.
+pub(super) fn with_stored_sharing(best: &Candidate, old: &JobPlan) -> Option<KeptChoices> {
+    let plan = &best.plan;
+    let is_wanted = plan.settings.view_sharing == old.settings.view_sharing && disagree(&plan.shared_views, &old.shared_views);
+    is_wanted.then(|| KeptChoices { shared_views: old.shared_views.clone(), ..plan.kept_choices().clone() })
+}
+
+/// The choices of `best` where statements break ties by the same columns as in `old`; `None` if they do already.
+pub(super) fn with_stored_ties(best: &Candidate, old: &JobPlan) -> Option<KeptChoices> {
+    // With fewer columns, a statement may disagree with a new one about a tie. That is only better than losing state.
+    let loses_state = best.outcome.loses_state();
+    let mut unpruned = old.unpruned.clone();
+    unpruned.retain(|_, is_unpruned| *is_unpruned || loses_state);
+    disagree(&best.plan.unpruned, &unpruned).then(|| KeptChoices { unpruned, ..best.plan.kept_choices().clone() })
+}
+
+/// Whether a name has different values in the two.
+fn disagree(own: &BTreeMap<String, bool>, stored: &BTreeMap<String, bool>) -> bool {
+    own.iter().any(|(name, choice)| stored.get(name).is_some_and(|stored| stored != choice))
+}
 
 /// The choices with which `plan` would have the operators of `old`; `None` if it has made them already.
 pub(super) fn of_shape(plan: &JobPlan, old: &JobPlan) -> Option<Inherited> {

@@ -9,6 +9,7 @@ use super::descriptor::{Call, Class, Descriptor};
 use super::flow::Flow;
 use super::outline::{Entry, Outline};
 use super::term::{Column, Physical, schema_of, widens};
+use super::uses::Uses;
 use crate::operators::chain::{FusedChain, Step};
 use crate::state::ColumnMap;
 use crate::tree::Walk;
@@ -61,7 +62,7 @@ pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (
 }
 
 /// Whether the new column `at` is an edit of the old column `from`: it reads some of the same table columns, and each call over it
-/// replaces the same call over `from`, at the same position and for the same columns of the job's results.
+/// replaces the same call over `from`, at the same position and with the same steps after it.
 fn continues_calls(
     (old_plan, was): (&Outline<'_>, &Entry),
     (new_plan, is): (&Outline<'_>, &Entry),
@@ -81,11 +82,10 @@ fn continues_calls(
     let continued: Vec<String> = new.calls.iter().filter_map(|call| in_old_columns(call, &|column| sources[column])).collect();
     let replaces = |(position, call): (usize, &Call)| {
         let Some(stored) = old.calls.get(position) else { return false };
-        let (text, fed) = (stored.text(before), new_plan.columns_fed_by(is, call));
+        let text = stored.text(before);
         in_old_columns(call, &|column| if column == at { Some(from) } else { sources[column] }).as_ref() == Some(&text)
             && !continued.contains(&text)
-            && !fed.is_empty()
-            && fed == old_plan.columns_fed_by(was, stored)
+            && Uses::of(old_plan, was, position, is).continue_in(&Uses::of(new_plan, is, position, was))
     };
     let mut calls = new.calls.iter().enumerate().filter(|(_, call)| call.columns.contains(&at)).peekable();
     calls.peek().is_some() && calls.all(replaces)

@@ -17,6 +17,9 @@ use crate::stream::op::StreamOp;
 pub(super) const SECOND_JOB: &str = "resume with the old SQL, and run the new SQL as a second job with its own checkpoint directory \
                                      and sinks, so that it reads its sources again";
 
+const OTHER_MOVED_CONDITIONS: &str = "a condition on its keys that is written after it has changed. That condition runs before it, so \
+                                      its state is for other keys than the new SQL needs";
+
 /// What happens to one node.
 #[derive(Clone, Debug)]
 pub(super) struct Decision {
@@ -196,6 +199,11 @@ impl Comparison<'_> {
             }
             decision.add(verdict, &reason);
             decision.is_inherited = true;
+        }
+        if decision.verdict == Verdict::Forward && decision.from.is_some_and(|from| self.has_other_moved_conditions(entry, from))
+        {
+            decision.add(Verdict::Partial, OTHER_MOVED_CONDITIONS);
+            decision.is_inherited = false;
         }
         if let Some(from) = decision.from {
             if matches!(self.origins[entry.node], Origin::Empty) {
@@ -382,6 +390,23 @@ impl Outcome {
             may_have_skipped: stored.is_some_and(|stored| stored.may_have_skipped),
             former_targets: stored.map(|stored| stored.former_targets.clone()).unwrap_or_default(),
         }
+    }
+
+    pub(super) fn keeps_all(&self) -> bool {
+        self.verdicts.iter().all(|one| one.verdict == Verdict::Keep)
+    }
+
+    /// Whether it needs consent, or is refused.
+    pub(super) fn loses_state(&self) -> bool {
+        self.verdicts.iter().any(|one| one.verdict.severity() >= Verdict::Partial.severity())
+    }
+
+    /// Orders outcomes by their worst verdict, then by the next worst, and so on.
+    pub(super) fn cost(&self) -> Vec<u8> {
+        let changed = self.verdicts.iter().filter(|one| one.verdict != Verdict::Keep);
+        let mut severities: Vec<u8> = changed.map(|one| one.verdict.severity()).collect();
+        severities.sort_unstable_by(|a, b| b.cmp(a));
+        severities
     }
 
     /// Whether all state becomes what the new SQL would have made, without being computed again.

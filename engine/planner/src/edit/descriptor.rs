@@ -394,6 +394,12 @@ impl Descriptor {
         Flow::behind(at, id, columns.collect(), node.changes == ChangeKind::Retract)
     }
 
+    /// Gives the result of a call another term. The results of calls are its last columns.
+    pub(super) fn rename_result(&mut self, position: usize, text: String) {
+        let at = self.outputs.len() - self.calls.len() + position;
+        self.outputs[at].0.term = text.into();
+    }
+
     /// It emits the columns of its input.
     fn passes(&mut self, class: Class) {
         (self.class, self.outputs) = (class, passed(&self.inputs[0].columns));

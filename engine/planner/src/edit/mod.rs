@@ -14,6 +14,7 @@ mod descriptor;
 mod flow;
 mod join_orders;
 mod limits;
+mod moved_conditions;
 mod operators;
 mod outline;
 mod pairing;
@@ -21,10 +22,12 @@ mod record;
 mod redact;
 mod restore;
 mod resync;
+mod search;
 mod sinks;
 mod sources;
 mod targets;
 mod term;
+mod uses;
 
 use std::fmt;
 

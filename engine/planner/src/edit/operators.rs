@@ -99,8 +99,11 @@ impl Comparison<'_> {
         let (mut decision, mut maps) = (Decision::unchanged(before.node), Vec::new());
         let is_narrowed = self.is_narrowed(entry);
         for (input, (was, is)) in old.inputs.iter().zip(&new.inputs).enumerate() {
-            self.check_rows(if is_narrowed { is } else { was }, is)?;
             let mut map = by_lineage(old, new, input);
+            if was.rows() != is.rows() && self.may_filter_stored_rows(entry, is) {
+                map.filter = stricter_filter(was, is, &map);
+            }
+            self.check_rows(was, is, is_narrowed || map.filter.is_some())?;
             if new.keys[input].iter().any(|key| map.sources[*key].is_none()) {
                 return Err("its key has another type".into());
             }
@@ -109,9 +112,6 @@ impl Comparison<'_> {
             }
             if !is.retracts && add_edited(&mut map, (self.old, before), (self.new, entry), input) {
                 decision.add(Verdict::Forward, "an expression has changed, and earlier rows keep their old values");
-            }
-            if was.rows() != is.rows() && is_inner_join(&new_node.op) {
-                map.filter = stricter_filter(was, is, &map);
             }
             maps.push(map);
         }
@@ -124,6 +124,7 @@ impl Comparison<'_> {
         let mut edit = InputEdit::new(maps);
         let mut fit = self.fit(entry, before, &edit);
         if matches!(fit, Fit::Incompatible(_)) && edit.inputs.iter().any(|map| map.filter.is_some()) {
+            old.inputs.iter().zip(&new.inputs).try_for_each(|(was, is)| self.check_rows(was, is, false))?;
             edit.inputs.iter_mut().for_each(|map| map.filter = None);
             fit = self.fit(entry, before, &edit);
         }
@@ -186,12 +187,20 @@ impl Comparison<'_> {
         is_check && entry.descriptor.inputs[0].origins.iter().any(narrows)
     }
 
-    /// Every retraction must match a row that its reader holds, and no row may arrive twice.
-    fn check_rows(&self, was: &Flow, is: &Flow) -> Result<(), String> {
+    /// Whether a stricter filter on `input` removes stored rows. An input that retracts is rebuilt instead, unless the other can't be.
+    fn may_filter_stored_rows(&self, entry: &Entry, input: &Flow) -> bool {
+        let lacks_other_input =
+            || self.history(input) == History::Stored && !self.can_rebuild(entry) && self.new.has_snapshot(entry.node);
+        is_inner_join(&self.new.node(entry.node).op) && (!input.retracts || lacks_other_input())
+    }
+
+    /// Every retraction must match a row that its reader holds, and no row may arrive twice. `is_narrowed`: the rows that no longer
+    /// arrive do no harm in its state.
+    fn check_rows(&self, was: &Flow, is: &Flow, is_narrowed: bool) -> Result<(), String> {
         if was.retracts != is.retracts {
             return Err(format!("its input {} rows", if is.retracts { "now retracts" } else { "no longer retracts" }));
         }
-        if is.retracts && was.rows() != is.rows() {
+        if is.retracts && !is_narrowed && was.rows() != is.rows() {
             return Err("a filter or another step before it has changed".into());
         }
         match self.restarted_origin(is) {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::descriptor::{Call, Class, Described, Descriptor, describe, has_descriptor, sink_table};
+use super::descriptor::{Class, Described, Descriptor, describe, has_descriptor, sink_table};
 use super::flow::Flow;
-use super::term::{joined, name, term};
+use super::term::{joined, name};
 use crate::ids::CoreId;
 use crate::job::JobPlan;
 use crate::operators::{Operator, PORT_MAIN};
@@ -162,19 +162,6 @@ impl<'j> Outline<'j> {
 
     pub(super) fn sinks_of<'s>(&'s self, table: &'s str) -> impl Iterator<Item = &'s Entry> {
         self.sinks.get(table).into_iter().flatten().map(|at| self.entry(*at))
-    }
-
-    /// The columns of sinks and views that are computed from a call of `entry`, as table and column.
-    pub(super) fn columns_fed_by(&self, entry: &Entry, call: &Call) -> BTreeSet<(&str, &str)> {
-        let result = term(format!("{}.{}", entry.id, term(call.text(&entry.descriptor.inputs[0]))));
-        let mut fed = BTreeSet::new();
-        for output in self.entries() {
-            let (Some(table), Some(input)) = (&output.descriptor.table, output.descriptor.inputs.first()) else { continue };
-            let columns = input.columns.iter().zip(self.node(output.node).schema.fields());
-            let fields = columns.filter(|(column, _)| column.results.contains(&result));
-            fed.extend(fields.map(|(_, field)| (table.as_str(), field.name().as_str())));
-        }
-        fed
     }
 
     /// An instance of a node's operator, to ask about its state.

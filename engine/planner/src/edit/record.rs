@@ -10,7 +10,7 @@ use crate::connect::Secrets;
 use crate::databases::tables::CopiedDatabases;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::job::JobPlan;
-use crate::job::planner::{Inherited, Planner};
+use crate::job::planner::{Inherited, KeptChoices, Planner};
 use crate::settings::edition::Edition;
 use crate::settings::resync::ResyncRequest;
 use crate::settings::roles::is_secret;
@@ -63,6 +63,8 @@ pub(super) struct JobRecord {
     /// Which rows of a changelog are stored, by table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     prefilters: BTreeMap<String, Prefilter>,
+    #[serde(default, skip_serializing_if = "KeptChoices::is_empty")]
+    kept_choices: KeptChoices,
     /// The columns of sink nodes that may be NULL although no live row has NULL there.
     padded_columns: BTreeMap<usize, BTreeSet<usize>>,
     /// The number of nodes of the plan.
@@ -125,6 +127,7 @@ impl JobRecord {
                 .collect(),
             join_strategies: job.join_orders.iter().map(|order| order.paths.clone()).enumerate().collect(),
             prefilters: job.prefilters.clone(),
+            kept_choices: job.kept_choices().clone(),
             padded_columns: job.padded_columns.clone(),
             nodes: job.stream.nodes.len(),
             operators: operators.collect(),
@@ -176,6 +179,7 @@ impl JobRecord {
             table_rows: BTreeMap::new(),
             prefilters: self.prefilters.clone(),
             padded_columns: self.padded_columns.clone(),
+            kept: self.kept_choices.clone(),
         }
     }
 

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::compare::{Outcome, SECOND_JOB, Stored, compare};
+use super::compare::{Outcome, SECOND_JOB, Stored};
 use super::databases::follow_tables;
 use super::descriptor::Class;
 use super::operators::distinct_parts;
 use super::outline::Outline;
 use super::record::JobRecord;
 use super::resync::Resync;
-use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict, choices};
+use super::search::{Candidate, Search};
+use super::{PreviousJob, RestoreOptions, RestorePlan, Verdict};
 use crate::error::{Code, Diagnostic, Diagnostics};
 use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
@@ -206,45 +207,20 @@ impl Planner {
         facts: &Stored,
     ) -> Result<RestorePlan, Diagnostics> {
         let outline = Outline::with_ids(&old.job, &old.ids);
-        let mut best = fresh.and_then(|plan| self.compared(sql, plan, &outline, facts));
+        let search = Search { planner: self, sql, old: &outline, facts };
+        let mut best = fresh.and_then(|plan| search.best(plan));
         let has_older_rules = old.job.edition() != self.edition || !old.job.withheld_rules().is_empty();
-        if has_older_rules && !best.as_ref().is_ok_and(|(_, outcome)| outcome.is_exact()) {
+        if has_older_rules && !best.as_ref().is_ok_and(|best| best.outcome.is_exact()) {
             let mut planner = self.clone().edition(old.job.edition());
             if !old.job.withheld_rules().is_empty() {
                 planner = planner.version(old.job.version());
             }
-            let older = planner.plan(sql).and_then(|plan| planner.compared(sql, plan, &outline, facts));
+            let older = planner.plan(sql).and_then(|plan| Search { planner: &planner, ..search }.best(plan));
             best = if older.is_ok() { older } else { best };
         }
-        let (plan, outcome) = best?;
+        let Candidate { plan, outcome } = best?;
         drop(outline);
         self.restore_plan(sql, plan, outcome, Some(old.job), &facts.requested)
-    }
-
-    /// Compares a plan of this planner with the old one. It is planned again first if it should inherit choices from that.
-    fn compared(
-        &self,
-        sql: &str,
-        mut plan: JobPlan,
-        old: &Outline<'_>,
-        facts: &Stored,
-    ) -> Result<(JobPlan, Outcome), Diagnostics> {
-        let shape = choices::of_shape(&plan, old.job);
-        if let Some(shape) = &shape {
-            plan = self.plan_with(sql, shape.clone())?;
-        }
-        if let Some(inherited) = choices::of_operators(&plan, old, shape.unwrap_or_default()) {
-            plan = self.plan_with(sql, inherited)?;
-        }
-        let mut outcome = compare(old, &plan, facts)?;
-        if outcome.verdicts.iter().all(|one| one.verdict == Verdict::Keep) && plan.stream == old.job.stream {
-            // First phases and the like keep their places too.
-            let same_place = |(at, origin): (usize, &Origin)| !matches!(origin, Origin::Kept(from) if *from != at);
-            if outcome.origins.iter().enumerate().all(same_place) {
-                outcome.origins = (0..plan.stream.nodes.len()).map(Origin::Kept).collect();
-            }
-        }
-        Ok((plan, outcome))
     }
 
     fn restore_plan(

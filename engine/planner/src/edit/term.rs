@@ -94,6 +94,11 @@ impl Column {
     }
 }
 
+/// Those of `columns` that `expr` reads.
+pub(super) fn columns_read<'c>(expr: &Physical, columns: &'c [Column]) -> Vec<&'c Column> {
+    collect_columns(expr).iter().filter_map(|column| columns.get(column.index())).collect()
+}
+
 pub(super) fn schema_of(columns: &[Column]) -> SchemaRef {
     Arc::new(Schema::new(columns.iter().map(|column| column.field.clone()).collect::<Vec<_>>()))
 }
@@ -215,8 +220,7 @@ impl<'c> Scope<'c> {
 
     /// The column that `expr` computes.
     pub(super) fn column(&self, expr: &Physical, field: &FieldRef) -> Column {
-        let read = collect_columns(expr);
-        Column::new(self.term(expr).to_string(), field, read.iter().filter_map(|column| self.columns.get(column.index())))
+        Column::new(self.term(expr).to_string(), field, columns_read(expr, self.columns))
     }
 
     fn field(&self, expr: &Physical) -> FieldRef {

@@ -27,12 +27,14 @@ use crate::error::{Code, Diagnostic, Span};
 use crate::explain::analyze::Analysis;
 use crate::explain::{self, ExplainFormat};
 use crate::operators::materialize::ViewHandle;
+use crate::optimize::moved_conditions::MovedConditions;
 use crate::runtime::Tuning;
 use crate::runtime::graph::Graph;
 use crate::settings::Settings;
 use crate::settings::edition::Edition;
 use crate::settings::resync::ResyncRequest;
 use crate::settings::version::PlanRule;
+use crate::stream::io::changelog::TableChecks;
 use crate::stream::io::prefilter::Prefilter;
 use crate::stream::join::order::JoinOrder;
 use crate::stream::plan::StreamNode;
@@ -96,6 +98,14 @@ pub struct JobPlan {
     pub(crate) join_orders: Vec<JoinOrder>,
     /// Which rows it keeps of each changelog that it checks.
     pub(crate) prefilters: BTreeMap<String, Prefilter>,
+    /// What it stores of each changelog for the sake of all readers.
+    pub(crate) checks: BTreeMap<String, TableChecks>,
+    /// Whether each plain view runs once for all its readers.
+    pub(crate) shared_views: BTreeMap<String, bool>,
+    /// Whether each statement keeps all columns, to break ties as other statements do.
+    pub(crate) unpruned: BTreeMap<String, bool>,
+    /// For each statement, in their order.
+    pub(crate) moved_conditions: Vec<MovedConditions>,
     /// See [`Self::allow_nulls`].
     pub(crate) padded_columns: BTreeMap<usize, BTreeSet<usize>>,
 }
@@ -184,6 +194,11 @@ impl JobPlan {
     /// The planner that has made it.
     pub(crate) fn planner(&self) -> &planner::Planner {
         &self.history.planner
+    }
+
+    /// The choices in which it differs from a new job.
+    pub(crate) fn kept_choices(&self) -> &planner::KeptChoices {
+        &self.planner().inherited.kept
     }
 
     /// The connector of a table or sink.

@@ -4,15 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::{JobPlan, statements};
 use crate::connect::{Connectors, Secrets};
 use crate::databases::tables::CopiedDatabases;
 use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Diagnostics};
+use crate::optimize::moved_conditions::Conditions;
 use crate::runtime::panicked;
 use crate::settings::definition::definition;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
+use crate::stream::io::changelog::TableChecks;
 use crate::stream::io::prefilter::Prefilter;
 use crate::stream::join::order::{Step, Strategies};
 use crate::stream::program::{Program, WrapSource};
@@ -59,6 +63,27 @@ pub(crate) struct Inherited {
     pub prefilters: BTreeMap<String, Prefilter>,
     /// See [`JobPlan::allow_nulls`].
     pub padded_columns: BTreeMap<usize, BTreeSet<usize>>,
+    pub kept: KeptChoices,
+}
+
+/// Choices that a new job would make differently, and that an edited one keeps so that its operators keep their inputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeptChoices {
+    /// What is stored of a changelog although no reader may need it any more, by table.
+    pub checks: BTreeMap<String, TableChecks>,
+    /// Whether a plain view is shared, whatever its number of readers.
+    pub shared_views: BTreeMap<String, bool>,
+    /// Whether a statement keeps all columns, whichever others sort the same rows.
+    pub unpruned: BTreeMap<String, bool>,
+    /// The conditions that run where they are written, by statement.
+    pub held_conditions: BTreeMap<String, Conditions>,
+}
+
+impl KeptChoices {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Planner {

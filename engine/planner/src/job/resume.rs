@@ -58,10 +58,10 @@ impl Planner {
     }
 
     pub(super) fn identity(&self, sql: &str, plan: &JobPlan) -> String {
-        // Only a checkpoint or a measurement may have reordered the joins, and the identity must follow from the SQL.
-        let Inherited { join_orders, join_strategies, table_rows, .. } = &self.inherited;
-        let has_orders = !join_orders.is_empty() || !join_strategies.is_empty() || !table_rows.is_empty();
-        let own = has_orders.then(|| self.clone().version(plan.version()).plan_with(sql, Inherited::default()).ok()).flatten();
+        // Only a checkpoint or a measurement may have changed the plan, and the identity must follow from the SQL.
+        let Inherited { join_orders, join_strategies, table_rows, kept, .. } = &self.inherited;
+        let has_choices = !join_orders.is_empty() || !join_strategies.is_empty() || !table_rows.is_empty() || !kept.is_empty();
+        let own = has_choices.then(|| self.clone().version(plan.version()).plan_with(sql, Inherited::default()).ok()).flatten();
         self.text_of(sql, plan).identity(&plan.hint_identity) + &suffix(plan.edition, own.as_ref().unwrap_or(plan).version())
     }
 

@@ -116,7 +116,7 @@ fn the_setting_selects_a_version() {
     let moved = format!("SET 'plan.version' = '2'; {sql}");
     assert!(Planner::new().resume(&moved, &plan(&moved), |definition| definition == stored).unwrap().is_none());
     assert_ne!(plan(&moved).fingerprint(), plan(&sql).fingerprint());
-    for value in ["0", "4", "new"] {
+    for value in ["0", "5", "new"] {
         assert_eq!(Planner::new().setting("plan.version", value).plan(&sql).unwrap_err().0[0].code, Code::InvalidConfig);
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod distinct_on;
 pub(crate) mod event_order;
 pub(crate) mod filters;
 pub(crate) mod join_condition;
+pub(crate) mod moved_conditions;
 pub(crate) mod partial_conditions;
 pub(crate) mod partial_keys;
 pub(crate) mod passes;

@@ -16,6 +16,7 @@ use sqlparser::ast::Query;
 use super::aggregate_calls::{fix_results, guard_filtered_arguments};
 use super::budget::{Budget, budgeted, plan_size};
 use super::checked_expressions::{CheckedExpressions, guard_conditions};
+use super::moved_conditions::Tracker;
 use super::partial_conditions::{guard_join_keys, unmarked};
 use super::query_time::fix_current_time;
 use super::row_order::order_first_and_last;
@@ -119,6 +120,7 @@ pub(crate) enum Target<'a> {
     Job {
         session: &'a Session,
         keeps_columns: bool,
+        tracker: Option<&'a Arc<Tracker>>,
     },
     Batch(&'a SessionState),
 }
@@ -274,6 +276,9 @@ fn apply_rules(plan: LogicalPlan, cx: &Context<'_>) -> Result<LogicalPlan> {
         Target::Batch(state) => (Optimizer::new().rules, state),
     };
     let mut rules = unnest_keys::guarded(rules::exact(rules));
+    if let Target::Job { tracker: Some(tracker), .. } = cx.target {
+        rules = tracker.watch(rules);
+    }
     if let Some(budget) = cx.budget() {
         rules = rules.into_iter().map(|rule| budgeted(rule, budget.clone())).collect();
     }

@@ -33,7 +33,10 @@ impl ViewSharing {
 
 /// A view that runs as a stream of its own.
 pub(crate) struct SharedView {
+    /// The name of the stream.
     pub name: String,
+    /// The name of the view, which stays the same across edits.
+    pub label: String,
     pub analyzed: LogicalPlan,
     pub span: Span,
 }
@@ -48,7 +51,13 @@ pub(crate) struct SharedViews {
 
 impl SharedViews {
     /// Chooses among `views`, which are in the order of their statements, for `readers` in `zone`; `None` if none is shared.
-    pub(crate) fn choose<'p>(views: &[Arc<View>], readers: impl Iterator<Item = &'p LogicalPlan>, zone: Zone) -> Option<Self> {
+    /// `is_shared` is asked about those that can be, with their number of readers.
+    pub(crate) fn choose<'p>(
+        views: &[Arc<View>],
+        readers: impl Iterator<Item = &'p LogicalPlan>,
+        zone: Zone,
+        is_shared: impl Fn(&View, usize) -> bool,
+    ) -> Option<Self> {
         fn count(reads: &mut HashMap<*const View, usize>, plan: &LogicalPlan, times: usize) {
             read_by(plan, |view| {
                 let sum = reads.entry(std::ptr::from_ref(view)).or_default();
@@ -59,7 +68,7 @@ impl SharedViews {
         readers.for_each(|plan| count(&mut reads, plan, 1));
         for (number, view) in views.iter().enumerate().rev().filter(|(_, view)| view.zone == zone) {
             let mut times = reads.get(&Arc::as_ptr(view)).copied().unwrap_or(0);
-            if times > 1 && stands_alone(view.analyzed()) {
+            if times > 0 && is_shared(view, times) && stands_alone(view.analyzed()) {
                 let leaf = Leaf {
                     name: format!("__view{number}"),
                     kind: LeafKind::Shared,
@@ -89,7 +98,12 @@ impl SharedViews {
                 None => {
                     let mut plan = self.cut_out(view.analyzed().clone(), first)?;
                     if let Some(leaf) = leaf {
-                        first.push(SharedView { name: leaf.name.clone(), analyzed: plan, span: view.span });
+                        first.push(SharedView {
+                            name: leaf.name.clone(),
+                            label: view.name.clone(),
+                            analyzed: plan,
+                            span: view.span,
+                        });
                         plan = LogicalPlan::TableScan(TableScan { source: leaf, ..scan.clone() });
                     }
                     self.plans.entry(id).or_insert(Arc::new(plan)).clone()

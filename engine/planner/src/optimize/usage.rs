@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
+use serde::{Deserialize, Serialize};
 
 use crate::bind::context::Leaf;
 use crate::bind::views::View;
@@ -28,7 +29,7 @@ pub(crate) struct TableUsage {
 }
 
 /// The part of a column that is read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ColumnUsage {
     /// All of it.
     Whole,

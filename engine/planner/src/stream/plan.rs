@@ -148,13 +148,18 @@ impl StreamPlan {
 
     /// `node` and the nodes that it reads, directly or not, as far as `follows` holds for them.
     pub(crate) fn upstream(&self, node: NodeId, follows: impl Fn(&StreamNode) -> bool) -> impl Iterator<Item = &StreamNode> {
+        self.upstream_ids(node, follows).into_iter().map(|id| &self[id])
+    }
+
+    /// The ids of [`Self::upstream`].
+    pub(crate) fn upstream_ids(&self, node: NodeId, follows: impl Fn(&StreamNode) -> bool) -> HashSet<NodeId> {
         let (mut open, mut seen) = (vec![node], HashSet::new());
         while let Some(id) = open.pop() {
             if follows(&self[id]) && seen.insert(id) {
                 open.extend(self[id].inputs.iter().map(|input| input.from));
             }
         }
-        seen.into_iter().map(|id| &self[id])
+        seen
     }
 }
 

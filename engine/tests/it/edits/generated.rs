@@ -29,11 +29,18 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
-/// Conditions never read only a key, so the optimizer moves none below a grouping, and the model needn't either.
+/// A condition that reads no key.
 fn condition(rng: &mut Rng) -> Option<Condition> {
     let is_above = rng.below(2) == 0;
     let bound = if is_above { rng.between(0, 3) } else { rng.between(4, 9) };
     Some(Condition { column: pick(rng, &[1, 2]), is_above, bound }).filter(|_| rng.below(2) == 0)
+}
+
+/// A condition that the optimizer moves below groupings and ranks, and across joins.
+fn key_condition(rng: &mut Rng) -> Option<Condition> {
+    let is_above = rng.below(2) == 0;
+    let bound = if is_above { rng.between(0, 1) } else { rng.between(2, 3) };
+    Some(Condition { column: 0, is_above, bound }).filter(|_| rng.below(2) == 0)
 }
 
 fn item(rng: &mut Rng, column: usize) -> Item {
@@ -144,6 +151,34 @@ impl Case {
         while !is_respelled && (new == old || !new.is_valid()) {
             (new, step) = (old.clone(), rng.below(old.0.len() as u64) as usize);
             new.0[step] = edited(rng, &old, step);
+        }
+        Self { old, new, step, cores: [(); 2].map(|()| 1 + rng.below(CORES_MAX) as usize), changes: changes(rng) }
+    }
+
+    /// An edit of a condition on the key, which is written before, between or after two operators.
+    fn of_key_condition(rng: &mut Rng) -> Self {
+        let filter = |condition| Step::Select(condition, [0, 1, 2].map(Item::Column));
+        // The position of the join, if it is 0 or 1.
+        let join = rng.below(4);
+        let mut old = Query(if join < 2 { vec![Step::Table(1), filter(None)] } else { Vec::new() });
+        old.0.extend([Step::Table(pick(rng, &[0, 0, 0, CHANGING])), filter(key_condition(rng))]);
+        let mut editable = vec![old.last()];
+        for position in 0..2 {
+            if position == join {
+                // A join removes the stored rows that fail a stricter filter before it, which the model doesn't.
+                editable.pop();
+                old.0.push(Step::Join { right: 1, is_outer: false });
+            } else {
+                old.0.push(operator(rng, old.has_time(old.last())));
+            }
+            old.0.push(filter(key_condition(rng)));
+            editable.push(old.last());
+        }
+
+        let step = pick(rng, &editable);
+        let mut new = old.clone();
+        while new == old {
+            new.0[step] = filter(key_condition(rng));
         }
         Self { old, new, step, cores: [(); 2].map(|()| 1 + rng.below(CORES_MAX) as usize), changes: changes(rng) }
     }
@@ -312,12 +347,22 @@ const EDITS: u64 = 80;
 
 #[test]
 fn an_edit_is_refused_or_gives_the_rows_that_its_verdicts_promise() {
+    check_cases(Case::new, rounds(6, EDITS), &["keep", "convert", "forward", "rebuild", "partial", "dropped", "refuse"]);
+}
+
+#[test]
+fn a_condition_on_a_key_counts_where_it_is_written() {
+    check_cases(Case::of_key_condition, rounds(12, EDITS), &["keep", "forward", "rebuild", "partial"]);
+}
+
+/// The verdicts `expected` must occur among [`EDITS`] cases.
+fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
     let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seed, count) = (variable("TIDERACE_SEED", 1), variable("TIDERACE_EDITS", rounds(6, EDITS)));
+    let (seed, count) = (variable("TIDERACE_SEED", 1), variable("TIDERACE_EDITS", count));
     let (mut failures, mut seen) = (Vec::new(), BTreeMap::<String, u64>::new());
     let only: Option<u64> = std::env::var("TIDERACE_CASE").ok().map(|text| text.parse().unwrap());
     for number in only.map_or(0..count, |number| number..number + 1) {
-        let case = Case::new(&mut Rng::new(seed << 32 | number));
+        let case = generate(&mut Rng::new(seed << 32 | number));
         let queries = [case.old.sql("step"), case.new.sql("part").replace("sum(", "SUM(")];
         let verdicts = verdicts(&queries, case.cores).unwrap_or_else(|error| panic!("{}\n{}\n{error}", queries[0], queries[1]));
         let found: Vec<Verdict> = verdicts.iter().map(|one| one.verdict).collect();
@@ -343,9 +388,9 @@ fn an_edit_is_refused_or_gives_the_rows_that_its_verdicts_promise() {
     failures.sort_by_key(String::len);
     let shown = failures[..failures.len().min(FAILURES_SHOWN_MAX)].join("\n\n");
     assert!(failures.is_empty(), "TIDERACE_SEED={seed}: {} of {count} edits fail\n\n{shown}", failures.len());
-    for verdict in ["keep", "convert", "forward", "rebuild", "partial", "dropped", "refuse"] {
+    for verdict in expected {
         assert!(
-            only.is_some() || count < EDITS || seen.contains_key(verdict),
+            only.is_some() || count < EDITS || seen.contains_key(*verdict),
             "TIDERACE_SEED={seed}: no edit has the verdict {verdict}"
         );
     }

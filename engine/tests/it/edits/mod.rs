@@ -1,10 +1,12 @@
 //! Jobs that keep their state across edits of their SQL and changes of their cores.
 
 mod aggregates;
+mod conditions;
 mod generated;
 mod rows;
 mod sinks;
 mod sources;
+mod statements;
 mod updates;
 mod verdicts;
 

@@ -41,7 +41,7 @@ fn words(plan: &RestorePlan) -> String {
 }
 
 /// Each case is a job, a text in it, its replacement, and the verdicts in the order of the plan.
-fn check(cases: &[(&str, &str, &str, &str)]) {
+pub(super) fn check(cases: &[(&str, &str, &str, &str)]) {
     let mut failures = String::new();
     for (old, from, to, expected) in cases {
         assert!(job(old).contains(from) || old.contains(from), "{old} lacks {from}");
@@ -264,7 +264,7 @@ fn rows(phase: i32) -> Vec<Value> {
 }
 
 /// Runs each query on a third of the rows. The sinks must end as if the last had run on all of them.
-fn ends_like_the_last(queries: [&str; 3], cores: [usize; 3]) {
+pub(super) fn ends_like_the_last(queries: [&str; 3], cores: [usize; 3]) {
     let sql = |query: &str| {
         format!("{FED} {}", query.replace("o: ", "CREATE SINK o WITH (${o}) AS ").replace("p: ", "CREATE SINK p WITH (${p}) AS "))
     };

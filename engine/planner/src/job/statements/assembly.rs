@@ -9,6 +9,7 @@ use super::{Destination, Output, ScriptPlanner};
 use crate::bind::context::Leaf;
 use crate::bind::table;
 use crate::bind::time::TimeRules;
+use crate::bind::views::View;
 use crate::compile::jit;
 use crate::connect::table_options;
 use crate::diagnostics::diagnose;
@@ -16,7 +17,7 @@ use crate::diagnostics::trace::Trace;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::job::results::QueryResult;
 use crate::operators::materialize::ViewHandle;
-use crate::optimize::passes::{self, Phase};
+use crate::optimize::moved_conditions::MovedConditions;
 use crate::optimize::shared_views::{SharedView, SharedViews};
 use crate::optimize::ties;
 use crate::optimize::usage;
@@ -25,6 +26,7 @@ use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::empty_totals;
 use crate::stream::builder::Builder;
 use crate::stream::emission::Emission;
+use crate::stream::io::changelog::TableChecks;
 use crate::stream::io::prefilter::Prefilter;
 use crate::stream::io::sink::Target;
 use crate::stream::io::source::Tables;
@@ -49,6 +51,12 @@ pub(crate) struct Assembled {
     has_untimed_windows: bool,
     pub join_orders: Vec<JoinOrder>,
     pub prefilters: BTreeMap<String, Prefilter>,
+    pub checks: BTreeMap<String, TableChecks>,
+    /// Whether each plain view is shared.
+    pub shared_views: BTreeMap<String, bool>,
+    /// Whether each statement keeps all columns.
+    pub unpruned: BTreeMap<String, bool>,
+    pub moved_conditions: Vec<MovedConditions>,
 }
 
 impl ScriptPlanner<'_> {
@@ -90,9 +98,9 @@ impl ScriptPlanner<'_> {
 
     /// `outputs`, and a stream for each shared view before its first reader; `None` if there is none.
     fn with_shared_views(&self, outputs: &[Output]) -> Option<Vec<Output>> {
-        if !self.settings.view_sharing.applies_to(outputs.iter().map(|output| &output.plan)) {
-            return None;
-        }
+        let applies = self.settings.view_sharing.applies_to(outputs.iter().map(|output| &output.plan));
+        let stored = &self.options.inherited.kept.shared_views;
+        let is_shared = |view: &View, readers: usize| stored.get(&view.name).copied().unwrap_or(applies && readers > 1);
         let zone = self.session.zone();
         // An EMIT clause reaches into the views of its query.
         let shares = |output: &Output| {
@@ -100,41 +108,49 @@ impl ScriptPlanner<'_> {
                 && output.early_fire_us.is_none()
                 && Emission::from_clause(&output.emit).is_ok_and(|e| e == Emission::default())
         };
-        let mut views = SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone)?;
+        let mut views =
+            SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone, is_shared)?;
         let mut all = Vec::new();
         for output in outputs {
             let (mut output, mut first) = (output.clone(), Vec::new());
             if shares(&output) {
                 output.analyzed = views.cut_out(output.analyzed.clone(), &mut first).ok()?;
-                output.plan = self.optimize(output.analyzed.clone(), false, output.span, &Trace::default()).ok()?;
+                (output.plan, output.moved) =
+                    self.optimize(output.analyzed.clone(), &output.label, false, output.span, &Trace::default()).ok()?;
             }
-            for SharedView { name, analyzed, span } in first {
-                let plan = self.optimize(analyzed.clone(), false, span, &Trace::default()).ok()?;
+            for SharedView { name, label, analyzed, span } in first {
+                let (plan, moved) = self.optimize(analyzed.clone(), &label, false, span, &Trace::default()).ok()?;
                 let destination = Destination::Shared { name, is_materialized: false };
-                all.push(Output { plan, analyzed, destination, span, ..output.clone() });
+                all.push(Output { plan, analyzed, label, moved, destination, span, ..output.clone() });
             }
             all.push(output);
         }
         Some(all)
     }
 
-    /// `outputs`, where those that would break a tie differently keep all columns; `None` if there are none.
-    fn with_consistent_ties(&self, version: PlanVersion, outputs: &[Output]) -> Result<Option<Vec<Output>>> {
+    /// For each statement, whether it keeps all columns, so that it breaks a tie as the others do.
+    fn unpruned_statements(&self, version: PlanVersion, outputs: &[Output]) -> BTreeMap<String, bool> {
         let conflicts = ties::in_conflict(outputs.iter().map(|output| &output.plan));
-        if conflicts.is_empty() {
-            return Ok(None);
+        let stored = &self.options.inherited.kept.unpruned;
+        let mut unpruned = BTreeMap::new();
+        for (at, output) in outputs.iter().enumerate() {
+            let is_wanted = stored.get(&output.label).copied().unwrap_or_else(|| conflicts.contains(&at));
+            if is_wanted {
+                self.rules_met.borrow_mut().insert(PlanRule::ConsistentTies);
+            }
+            unpruned.insert(output.label.clone(), is_wanted && version.has(PlanRule::ConsistentTies));
         }
-        self.rules_met.borrow_mut().insert(PlanRule::ConsistentTies);
-        if !version.has(PlanRule::ConsistentTies) {
-            return Ok(None);
+        unpruned
+    }
+
+    /// `outputs`, where the `unpruned` ones keep all columns.
+    fn with_consistent_ties(&self, outputs: &[Output], unpruned: &BTreeMap<String, bool>) -> Result<Vec<Output>> {
+        let mut outputs = outputs.to_vec();
+        for output in outputs.iter_mut().filter(|output| unpruned[&output.label]) {
+            let optimized = self.run_optimizer(output.analyzed.clone(), &output.label, true, output.zone, &Trace::default());
+            (output.plan, output.moved) = optimized.map_err(|e| diagnose(&e, output.span))?;
         }
-        let (mut outputs, untraced) = (outputs.to_vec(), Trace::default());
-        for at in conflicts {
-            let output = &mut outputs[at];
-            let passes = passes::Context { zone: output.zone, ..self.passes(true, &untraced) };
-            output.plan = passes.run(Phase::Optimization, output.analyzed.clone()).map_err(|e| diagnose(&e, output.span))?;
-        }
-        Ok(Some(outputs))
+        Ok(outputs)
     }
 
     /// `outputs` with their inner joins in the order in which they run, and these orders.
@@ -168,8 +184,8 @@ impl ScriptPlanner<'_> {
         whole: Span,
         rejected: &mut HashSet<Span>,
     ) -> Result<Assembled, Vec<Diagnostic>> {
-        let unpruned = self.with_consistent_ties(version, outputs).map_err(|error| vec![error])?;
-        let outputs = unpruned.as_deref().unwrap_or(outputs);
+        let unpruned = self.unpruned_statements(version, outputs);
+        let outputs = &self.with_consistent_ties(outputs, &unpruned).map_err(|error| vec![error])?;
         let retries = with_inputs(outputs, rejected).map_err(|e| vec![diagnose(&e, whole)])?;
         let mut usages = BTreeMap::new();
         for output in outputs {
@@ -194,12 +210,13 @@ impl ScriptPlanner<'_> {
         builder.split_distincts.clone_from(&self.options.inherited.split_distincts);
         builder.join_keys.clone_from(&self.options.inherited.join_keys);
         builder.changelogs.prefilters.stored.clone_from(&self.options.inherited.prefilters);
+        builder.changelogs.stored_checks.clone_from(&self.options.inherited.kept.checks);
         builder.lengths = self.settings.lengths;
         let (outputs, join_orders) = self.with_ordered_joins(&mut builder, outputs)?;
         let outputs = outputs.as_slice();
         outputs.iter().filter(|output| output.emit.late_data_to.is_some()).for_each(|output| builder.late.want(&output.plan));
         self.survey(&mut builder, outputs);
-        let mut done = Assembled { join_orders, ..Assembled::default() };
+        let mut done = Assembled { join_orders, unpruned, ..Assembled::default() };
         let mut errors = Vec::new();
         let mut sinks: HashMap<String, Target> = HashMap::new();
         for output in outputs {
@@ -239,20 +256,7 @@ impl ScriptPlanner<'_> {
                 );
             }
         }
-        // Every option must have been consumed by now, even for unused tables.
-        for (name, planned) in &self.tables {
-            if sinks.contains_key(name) || self.is_used(name, outputs, &builder) {
-                if let Err(unknown) = planned.def.options.finish(&table_options::options_of(&planned.def.options)) {
-                    errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
-                }
-            } else {
-                // The table was never planned, but options that are invalid for its kind are still rejected.
-                let mut unknown = table_options::unknown_options(&planned.def.options);
-                // Prefer the connector's own error for an option.
-                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|other| other.span == one.span));
-                errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
-            }
-        }
+        self.check_options(&builder, outputs, &sinks, &mut errors);
         if !errors.is_empty() {
             return Err(errors);
         }
@@ -265,9 +269,40 @@ impl ScriptPlanner<'_> {
         done.has_untimed_windows = !builder.untimed_windows.is_empty();
         done.plan = builder.plan;
         done.prefilters = builder.changelogs.prefilters.chosen;
+        done.checks = builder.changelogs.checks;
+        done.shared_views = self.views_among(outputs);
         done.notes = builder.notes.into_inner();
         done.notes.dedup();
         Ok(done)
+    }
+
+    /// Every option must have been consumed when the plan is built, even for unused tables.
+    fn check_options(
+        &self,
+        builder: &Builder<'_>,
+        outputs: &[Output],
+        sinks: &HashMap<String, Target>,
+        errors: &mut Vec<Diagnostic>,
+    ) {
+        for (name, planned) in &self.tables {
+            if sinks.contains_key(name) || self.is_used(name, outputs, builder) {
+                if let Err(unknown) = planned.def.options.finish(&table_options::options_of(&planned.def.options)) {
+                    errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
+                }
+            } else {
+                // The table was never planned, but options that are invalid for its kind are still rejected.
+                let mut unknown = table_options::unknown_options(&planned.def.options);
+                // Prefer the connector's own error for an option.
+                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|other| other.span == one.span));
+                errors.extend(unknown.into_iter().map(|e| table::in_table(e, name, planned.def.span)));
+            }
+        }
+    }
+
+    /// For each plain view, whether it is one of `outputs`.
+    fn views_among(&self, outputs: &[Output]) -> BTreeMap<String, bool> {
+        let labels: HashSet<&String> = outputs.iter().map(|output| &output.label).collect();
+        self.views.iter().map(|view| (view.name.clone(), labels.contains(&view.name))).collect()
     }
 
     fn is_used(&self, name: &str, outputs: &[Output], builder: &Builder<'_>) -> bool {

@@ -34,6 +34,7 @@ use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::explain::analyze::Analysis;
 use crate::explain::{ExplainFormat, Explanation, structure};
 use crate::normalize::{self, numbers};
+use crate::optimize::moved_conditions::Conditions;
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
 use crate::parse::statement::function::Definition;
@@ -66,6 +67,16 @@ enum Destination {
     Shared { name: String, is_materialized: bool },
 }
 
+impl Destination {
+    /// Empty for a bare query.
+    fn name(&self) -> &str {
+        match self {
+            Self::Table { name, .. } | Self::OwnColumns { name } | Self::Shared { name, .. } => name,
+            Self::Result => "",
+        }
+    }
+}
+
 /// The table of `CREATE TABLE … AS` or `CREATE SINK … AS`. Its columns are those of its query.
 struct QuerySink {
     options: Options,
@@ -80,6 +91,10 @@ struct Output {
     plan: LogicalPlan,
     /// The plan before view expansion and optimization.
     analyzed: LogicalPlan,
+    /// Identifies the statement across edits.
+    label: String,
+    /// The conditions that run earlier in `plan` than they are written.
+    moved: Conditions,
     emit: Emit,
     /// The time between results, if its windows fire early.
     early_fire_us: Option<i64>,
@@ -572,6 +587,10 @@ impl ScriptPlanner<'_> {
                     join_keys: self.options.inherited.join_keys.clone(),
                     join_orders: done.join_orders,
                     prefilters: done.prefilters,
+                    checks: done.checks,
+                    shared_views: done.shared_views,
+                    unpruned: done.unpruned,
+                    moved_conditions: done.moved_conditions,
                     padded_columns: BTreeMap::new(),
                 })
             }

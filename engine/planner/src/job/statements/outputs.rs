@@ -14,8 +14,10 @@ use crate::bind::{table, table_check};
 use crate::connect::memory::MemoryOutput;
 use crate::connect::{Options, SinkRef, TableSpec, connector, table_options};
 use crate::error::{Code, Diagnostic, Result, Span};
+use crate::ids::NodeId;
 use crate::job::results::{QueryResult, ResultOrder};
 use crate::operators::materialize::ViewHandle;
+use crate::optimize::moved_conditions::MovedConditions;
 use crate::qualify::is_short_for;
 use crate::runtime::graph::Route;
 use crate::settings::OnError;
@@ -81,6 +83,7 @@ impl ScriptPlanner<'_> {
             Destination::Shared { is_materialized: true, .. } => sort::view_rows(builder, &output.plan, &emission)?,
             _ => builder.build(&output.plan, &emission)?,
         };
+        done.moved_conditions.push(moved_conditions(builder, output, stream.node));
         let untimed = untimed_windows::behind(builder, &stream).filter(|_| stream.kind == ChangeKind::Retract);
         untimed.iter().try_for_each(|note| untimed_windows::check_emission(note, &emission))?;
         let explain = |error| untimed_windows::explain(error, untimed.as_ref());
@@ -220,7 +223,7 @@ impl ScriptPlanner<'_> {
         first: usize,
         whole: Span,
     ) -> Result<()> {
-        let mut by_sink: BTreeMap<String, Vec<crate::ids::NodeId>> = BTreeMap::new();
+        let mut by_sink: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
         for node in builder.rejecting_nodes().into_iter().filter(|node| node.0 as usize >= first) {
             let spec = &builder.plan[node];
             let table = builder.policy_tables.get(&node).unwrap_or(&spec.name);
@@ -276,6 +279,12 @@ impl ScriptPlanner<'_> {
         }
         Ok(&sinks[name])
     }
+}
+
+/// What the optimizer has moved in a statement whose last node is `last`.
+fn moved_conditions(builder: &Builder<'_>, output: &Output, last: NodeId) -> MovedConditions {
+    let nodes = builder.plan.upstream_ids(last, |_| !output.moved.is_empty()).into_iter().map(|node| node.0 as usize).collect();
+    MovedConditions { statement: output.label.clone(), conditions: output.moved.clone(), nodes }
 }
 
 /// Emits the changes of a statement whose windows fire early once per delay.

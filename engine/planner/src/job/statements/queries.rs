@@ -2,7 +2,7 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::DataFusionError;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::planner::SqlToRel;
 use sqlparser::ast::Query;
 
@@ -16,6 +16,7 @@ use crate::bind::views::{self, View};
 use crate::diagnostics::trace::Trace;
 use crate::diagnostics::{diagnose, has_place, locate};
 use crate::error::{Code, Diagnostic, Result, Span};
+use crate::optimize::moved_conditions::{Conditions, Tracker};
 use crate::optimize::passes::{self, Phase};
 use crate::parse::ast::{Insert, StreamQuery};
 use crate::parse::{names, tokens};
@@ -24,26 +25,59 @@ use crate::settings::logical_rules::LogicalRules;
 use crate::settings::version::PlanRule;
 use crate::stream::emission::Emission;
 use crate::stream::io::sink::Target;
+use crate::stream::phrase::digest;
+use crate::stream::sql_text::{Names, own_names, spell};
+use crate::time::Zone;
 use crate::workarounds::conditions;
 
 impl ScriptPlanner<'_> {
     pub(super) fn passes<'a>(&'a self, keeps_columns: bool, trace: &'a Trace) -> passes::Context<'a> {
         passes::Context {
-            target: passes::Target::Job { session: &self.session, keeps_columns },
+            target: passes::Target::Job { session: &self.session, keeps_columns, tracker: None },
             config: self.session.options(),
             zone: self.session.zone(),
             trace,
         }
     }
 
-    /// Expands the views in an analyzed query and optimizes it. `span` is the statement's span.
-    pub(crate) fn optimize(&self, analyzed: LogicalPlan, keeps_columns: bool, span: Span, trace: &Trace) -> Result<LogicalPlan> {
+    /// Identifies the next statement that writes to `name`, also after other statements are edited.
+    pub(super) fn next_label(&self, name: &str) -> String {
+        let earlier = self.outputs.iter().filter(|output| output.destination.name() == name).count();
+        format!("{name}#{earlier}")
+    }
+
+    /// Runs the optimizer for the statement `label`. Also returns the conditions that it has moved.
+    pub(super) fn run_optimizer(
+        &self,
+        analyzed: LogicalPlan,
+        label: &str,
+        keeps_columns: bool,
+        zone: Zone,
+        trace: &Trace,
+    ) -> Result<(LogicalPlan, Conditions), DataFusionError> {
+        let held = self.options.inherited.kept.held_conditions.get(label).cloned().unwrap_or_default();
+        let tracker = Tracker::new(held, identify_condition);
+        let target = passes::Target::Job { session: &self.session, keeps_columns, tracker: Some(&tracker) };
+        let passes = passes::Context { target, config: self.session.options(), zone, trace };
+        let plan = passes.run(Phase::Optimization, analyzed)?;
+        Ok((plan, tracker.moved()))
+    }
+
+    /// Expands the views in an analyzed query and optimizes it. `label` and `span` are those of the statement.
+    pub(crate) fn optimize(
+        &self,
+        analyzed: LogicalPlan,
+        label: &str,
+        keeps_columns: bool,
+        span: Span,
+        trace: &Trace,
+    ) -> Result<(LogicalPlan, Conditions)> {
         let mut read = Vec::new();
         views::read_by(&analyzed, |view| read.extend(self.views.iter().find(|one| std::ptr::eq(one.as_ref(), view)).cloned()));
-        match self.passes(keeps_columns, trace).run(Phase::Optimization, analyzed) {
-            Ok(plan) => {
+        match self.run_optimizer(analyzed, label, keeps_columns, self.session.zone(), trace) {
+            Ok(optimized) => {
                 read.iter().for_each(|view| view.prove());
-                Ok(plan)
+                Ok(optimized)
             }
             // An error in a view is reported at its definition.
             Err(error) => {
@@ -120,12 +154,15 @@ impl ScriptPlanner<'_> {
         let planned = self.plan_query(&query.query, query.span)?;
         let keeps_json = || LogicalRules::of(self.session.options()).uses(PlanRule::JsonValues);
         let analyzed = json_columns::in_place_of_unions(planned.analyzed, keeps_json).map_err(|e| diagnose(&e, query.span))?;
-        let plan = self.optimize(analyzed.clone(), query.emit.late_data_to.is_some(), query.span, self.trace)?;
+        let label = self.next_label(destination.name());
+        let (plan, moved) = self.optimize(analyzed.clone(), &label, query.emit.late_data_to.is_some(), query.span, self.trace)?;
         Emission::from_clause(&query.emit)?;
         let early_fire_us = self.early_fire_us(query)?;
         Ok(Output {
             plan,
             analyzed,
+            label,
+            moved,
             emit: query.emit.clone(),
             early_fire_us,
             destination,
@@ -169,4 +206,20 @@ impl ScriptPlanner<'_> {
         arrays::keep_columns(&mut query.query.body, &is_array);
         self.query(&query, Destination::Table { name: def.name.clone(), columns })
     }
+}
+
+/// See [`Identify`](crate::optimize::moved_conditions::Identify). Checkpoints store it, so it uses our own spelling.
+fn identify_condition(condition: &Expr, step: &LogicalPlan, number: usize) -> String {
+    let schema = step.schema();
+    let mut shown = own_names(schema);
+    // The name of a computed key has the aliases of its tables, which an edit may change.
+    if let LogicalPlan::Aggregate(aggregate) = step {
+        let input = aggregate.input.schema();
+        let columns = own_names(input);
+        for (name, key) in shown.iter_mut().zip(&aggregate.group_expr) {
+            *name = spell(key, Names { schema: input, shown: &columns });
+        }
+    }
+    let text = spell(condition, Names { schema, shown: &shown });
+    digest(&format!("{number}: {text}"))
 }

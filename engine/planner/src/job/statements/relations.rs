@@ -65,12 +65,14 @@ impl ScriptPlanner<'_> {
         match create.kind {
             ViewKind::View => {
                 // The view is validated when it is read, or at the end of the job's planning.
-                let view = Arc::new(View::new(plan, analyzed, self.session.zone(), schema, span));
+                let view = Arc::new(View::new(name.clone(), plan, analyzed, self.session.zone(), schema, span));
                 self.session.define(&name, Relation::View(view.clone()));
                 self.views.push(view);
             }
             ViewKind::Stream | ViewKind::Materialized => {
-                let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span, self.trace)?;
+                let label = self.next_label(&name);
+                let (plan, moved) =
+                    self.optimize(analyzed.clone(), &label, create.query.emit.late_data_to.is_some(), span, self.trace)?;
                 Emission::from_clause(&create.query.emit)?;
                 let long_columns = long_numbers::of_view(&analyzed);
                 let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema, event_time: None, long_columns };
@@ -82,6 +84,8 @@ impl ScriptPlanner<'_> {
                 self.outputs.push(Output {
                     plan,
                     analyzed,
+                    label,
+                    moved,
                     early_fire_us,
                     emit: create.query.emit.clone(),
                     destination,

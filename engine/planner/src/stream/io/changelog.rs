@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::logical_expr::LogicalPlan;
+use serde::{Deserialize, Serialize};
 use tiderace_base::key::KeyCodec;
 
 use super::keyed_sink::Insert;
@@ -45,6 +46,10 @@ const MIDSTREAM_MODES: &[&str] = &["latest-offset", "committed-offset", "timesta
 pub(crate) struct Changelogs {
     pub readers: Readers,
     pub prefilters: Prefilters,
+    /// Those of the tables that have any.
+    pub checks: BTreeMap<String, TableChecks>,
+    /// Those of the job's checkpoint. They stay when the statement that needed them is removed, as they are the input of the others.
+    pub stored_checks: BTreeMap<String, TableChecks>,
     /// The longest `ALLOW LATENESS` of its statements.
     pub lateness_us: i64,
     /// The tables whose changes come in order for each primary key.
@@ -55,6 +60,20 @@ pub(crate) struct Changelogs {
     pub statements: HashMap<String, usize>,
     /// The statements so far, for the keyed tables that have several.
     pub inserts: BTreeMap<String, Vec<Insert>>,
+}
+
+/// The state directly behind a changelog's source. It follows from all readers of the table together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TableChecks {
+    /// Whether the changes are read as upserts. There are no other checks then.
+    pub is_upserts: bool,
+    /// Whether rows are kept to find deletes of unknown ones.
+    finds_unknown: bool,
+    /// For how long after their time; `None` for ever.
+    horizon_us: Option<i64>,
+    /// The columns without which these would be other operators, by name.
+    columns: BTreeMap<String, ColumnUsage>,
 }
 
 /// The changes of a table with a primary key.
@@ -99,12 +118,21 @@ pub(crate) struct Checks {
     finds_unknown: bool,
     /// If only windows could: the event-time column, and how long a row matters after its time.
     horizon: Option<(usize, i64)>,
+    /// See [`TableChecks::columns`].
+    columns: BTreeMap<String, ColumnUsage>,
 }
 
 impl Checks {
     /// Adds to `usage` the columns that identify a row. `is_fed`: a program supplies the table's changes.
     pub(crate) fn of(builder: &Builder<'_>, name: &str, table: &PlannedTable, is_fed: bool, usage: &mut TableUsage) -> Self {
         let (def, scans) = (&table.def, builder.changelogs.readers.of(name));
+        let stored = builder.changelogs.stored_checks.get(name).cloned().unwrap_or_default();
+        for (column, read) in stored.columns {
+            if let Ok(at) = table.schema.index_of(&column) {
+                usage.add_column(at, read);
+            }
+        }
+
         // A lookup ignores the value of its processing time, and a temporal join needs the time of each change.
         let is_probed = scans.iter().any(|scan| scan.is_probe);
         let has_rows = scans.iter().any(|scan| scan.reader != Reader::Versions);
@@ -122,8 +150,9 @@ impl Checks {
             Reader::Rows => lacks_key(&scan.columns),
             _ => false,
         });
+        let needs_all = needs_all || stored.finds_unknown && stored.horizon_us.is_none();
         let windows = scans.iter().filter_map(|scan| if let Reader::Window(length_us) = scan.reader { length_us } else { None });
-        let length_us = windows.max().map(|us| us.saturating_add(builder.changelogs.lateness_us));
+        let length_us = windows.max().map(|us| us.saturating_add(builder.changelogs.lateness_us)).or(stored.horizon_us);
         let time = table.watermark.as_ref().map(|(time, _)| *time).filter(|time| usage.columns.contains_key(time));
         let horizon = time.zip(length_us).filter(|_| !needs_all);
         let finds_unknown = is_incomplete && !table.is_complete && (needs_all || horizon.is_some());
@@ -135,7 +164,13 @@ impl Checks {
             identity.clone_from(&def.primary_key);
         }
         identity.into_iter().for_each(|column| usage.add_column(column, ColumnUsage::Whole));
-        Self { restored, finds_unknown, horizon }
+
+        // Without a primary key, all columns are the key of the state.
+        let is_essential =
+            |at: usize| def.primary_key.is_empty() || restored.contains(&at) || horizon.is_some_and(|(time, _)| time == at);
+        let essential = usage.columns.iter().filter(|(at, _)| is_essential(**at));
+        let columns = essential.map(|(at, read)| (table.schema.field(*at).name().clone(), read.clone())).collect();
+        Self { restored, finds_unknown, horizon, columns }
     }
 
     /// Adds the nodes behind `source`, whose first columns are the columns `wanted` of the table.
@@ -151,6 +186,11 @@ impl Checks {
         }
         let keeps_rows = self.finds_unknown && builder.version.has(PlanRule::UnknownDeletes);
         let restores = !self.restored.is_empty() && builder.uses(PlanRule::RetractedMetadata);
+        if keeps_rows || restores {
+            let horizon_us = self.horizon.map(|(_, length_us)| length_us);
+            let checks = TableChecks { is_upserts: false, finds_unknown: keeps_rows, horizon_us, columns: self.columns.clone() };
+            builder.changelogs.checks.insert(table.def.name.clone(), checks);
+        }
         let narrowed = if keeps_rows { prefilter::narrow(builder, table, wanted, &source, restores)? } else { None };
         let is_narrowed = narrowed.is_some();
         let Narrowed { stream: mut source, columns: wanted, has_result, has_flag } =

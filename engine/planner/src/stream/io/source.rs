@@ -307,6 +307,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     let (stream, midstream_upserts) = match checks {
         Some(checks) => (checks.add(builder, planned, &wanted, stream)?, None),
         None => {
+            builder.changelogs.checks.entry(name.to_owned()).or_default().is_upserts = true;
             let unchanged = has_marks.then(|| upserts::unchanged(planned, &delivered, &wanted, wanted.len()));
             let stream = upserts::normalize(builder, stream, key, unchanged);
             let node = changelog::starts_midstream(&planned.def).then_some(stream.node);

@@ -41,6 +41,7 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
     let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(Connector::takes_records);
     // These producers deliver at least once, and these readers keep state for each row anyway.
     let repeats_by_default = || {
+        let was_upserts = builder.changelogs.stored_checks.get(name).is_some_and(|checks| checks.is_upserts);
         let counts = |reader| matches!(reader, Reader::Total | Reader::Groups | Reader::Rows);
         is_topic
             && !table.is_complete
@@ -48,7 +49,7 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
             && !def.primary_key.is_empty()
             && !starts_midstream(def)
             && builder.joins.state_ttl_us == 0
-            && builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader))
+            && (was_upserts || builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader)))
             && builder.uses(PlanRule::RepeatedChanges)
     };
     let needs_old_rows = [
