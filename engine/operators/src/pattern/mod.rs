@@ -36,6 +36,8 @@ pub const VARIABLES_MAX: usize = 60;
 pub const OPERANDS_MAX: usize = 64;
 /// The most partial matches in a partition. Those that the conditions can't tell apart count once.
 const PARTIAL_MATCHES_MAX: usize = 10_000;
+/// The most that one row may make of them, before equal ones are merged.
+const SUCCESSORS_MAX: usize = 1 << 22;
 /// The most bytes that they keep for their conditions.
 const CONTEXT_BYTES_MAX: usize = 16 << 20;
 

@@ -13,15 +13,18 @@ use super::attempts::{Attempts, Point, Run, Thread};
 use super::automaton::ACCEPT;
 use super::matcher::{Matcher, Span};
 use super::rows::PartitionRows;
-use super::{CONTEXT_BYTES_MAX, PARTIAL_MATCHES_MAX, Skip, has};
-use crate::RowAccounts;
+use super::{CONTEXT_BYTES_MAX, PARTIAL_MATCHES_MAX, SUCCESSORS_MAX, Skip, has};
 use crate::chain::refused;
 use crate::error::{Code, Diagnostic, Result};
 use crate::rank::{damaged, take_count};
 use crate::state::push_varint;
+use crate::{RowAccounts, RowPolicy};
 
 /// So many threads of a run are searched for duplicates one by one; further ones are hashed.
 const UNHASHED_THREADS: usize = 8;
+
+const OVER_LIMIT_HINT: &str = "set 'on_error' to skip or dead_letter to give up that partition's oldest partial matches; or add or \
+                               shorten WITHIN, make the conditions of repeated variables stricter, or partition by more columns";
 
 /// A thread that takes the current row, unless its test fails.
 struct Candidate {
@@ -46,6 +49,23 @@ pub(super) enum Status {
     Testing,
     /// The operator's call is over.
     Interrupted,
+}
+
+/// What a partition has too much of.
+#[derive(Clone, Copy)]
+enum Limit {
+    PartialMatches,
+    ContextBytes,
+}
+
+impl Limit {
+    fn message(self) -> String {
+        let amount = match self {
+            Self::PartialMatches => format!("{PARTIAL_MATCHES_MAX} partial matches"),
+            Self::ContextBytes => format!("{} MiB of values in its partial matches", CONTEXT_BYTES_MAX >> 20),
+        };
+        format!("a partition of MATCH_RECOGNIZE has more than {amount}")
+    }
 }
 
 #[derive(Default)]
@@ -141,7 +161,11 @@ impl Partition {
                     continue;
                 }
             }
-            if self.offer_row(matcher, rows)? {
+            while let Some(limit) = self.offer_row(matcher, rows)? {
+                // Halving keeps the number of offers small.
+                self.reject_oldest(limit, self.scan.runs.len() / 2, usize::MAX, matcher, rows, accounts)?;
+            }
+            if self.candidates.iter().any(|candidate| candidate.test.is_some()) {
                 return Ok(Status::Testing);
             }
         }
@@ -165,8 +189,37 @@ impl Partition {
         Ok(true)
     }
 
-    /// Finds the candidates for the next row. Returns whether any has queued a test.
-    fn offer_row(&mut self, matcher: &mut Matcher, rows: &mut PartitionRows<'_>) -> Result<bool> {
+    /// Removes the oldest attempts of the scan until it has at most so many runs and threads. Each is a rejected row: its first.
+    fn reject_oldest(
+        &mut self,
+        limit: Limit,
+        runs_max: usize,
+        threads_max: usize,
+        matcher: &Matcher,
+        rows: &mut PartitionRows<'_>,
+        accounts: &mut RowAccounts,
+    ) -> Result<()> {
+        let mut threads: usize = self.scan.runs.iter().map(|run| run.threads.len()).sum();
+        while self.scan.runs.len() > runs_max || threads > threads_max {
+            if accounts.policy == RowPolicy::Fail {
+                return Err(Diagnostic::new(Code::PatternFailed, limit.message()).hint(OVER_LIMIT_HINT));
+            }
+            let oldest = &self.scan.runs[0];
+            if oldest.first.row == oldest.last {
+                threads -= oldest.threads.len();
+            }
+            let first = matcher.format.decode([rows.get(oldest.first.row)?.values])?;
+            let message = format!("{}, so no match starts at this row", limit.message());
+            accounts.reject(refused(&first, 0, &accounts.node, Code::PatternFailed, message))?;
+            self.scan.pop(0, rows)?;
+        }
+        Ok(())
+    }
+
+    /// Finds the candidates for the next row, and queues their tests. Gives up at a limit, which it returns.
+    ///
+    /// A replay has no limits, as the scan has passed them with the same attempt.
+    fn offer_row(&mut self, matcher: &mut Matcher, rows: &mut PartitionRows<'_>) -> Result<Option<Limit>> {
         let is_replay = !self.replaying.is_empty();
         let (attempts, number) = if is_replay { (&self.replay, self.replaying.start) } else { (&self.scan, self.scanned) };
         let row = rows.get(number)?;
@@ -175,6 +228,7 @@ impl Partition {
         self.next.clear();
         // A replay is known to succeed, so its only thread needs no test.
         let is_certain = is_replay && attempts.threads.len() == 1;
+        let mut successors = 0;
         for (run, Run { threads, .. }) in attempts.runs.iter().enumerate() {
             matcher.work += threads.len();
             for thread in &attempts.threads[threads.clone()] {
@@ -186,13 +240,17 @@ impl Partition {
                     let Some(context) = matcher.extend(position as usize, context, row, !is_certain)? else { continue };
                     self.next.contexts.push(context);
                     self.candidates.push(Candidate { run, thread, test });
-                    if self.next.contexts.byte_len() > CONTEXT_BYTES_MAX {
-                        return Err(over_limit(&format!("{} MiB of values in its partial matches", CONTEXT_BYTES_MAX >> 20)));
+                    successors += matcher.automaton.positions[position as usize].targets.len();
+                    if !is_replay && successors > SUCCESSORS_MAX {
+                        return Ok(Some(Limit::PartialMatches));
+                    }
+                    if !is_replay && self.next.contexts.byte_len() > CONTEXT_BYTES_MAX {
+                        return Ok(Some(Limit::ContextBytes));
                     }
                 }
             }
         }
-        Ok(self.candidates.iter().any(|candidate| candidate.test.is_some()))
+        Ok(None)
     }
 
     /// Moves the candidates that have passed to their next positions.
@@ -224,7 +282,6 @@ impl Partition {
                         position => add_thread(next, from, Thread { position, ..thread }, &mut self.seen, &self.hasher),
                     }
                 }
-                check_count(next.threads.len())?;
             }
             run.threads = from..next.threads.len();
             if matcher.plan.skip == Skip::PastLastRow && next.runs.is_empty() && run.end == Some(point) {
@@ -236,11 +293,10 @@ impl Partition {
                 next.push(run, rows)?;
             }
         }
-        check_count(next.runs.len())?;
         std::mem::swap(attempts, next);
         if !is_replay {
             self.scanned += 1;
-            return Ok(());
+            return self.reject_oldest(Limit::PartialMatches, PARTIAL_MATCHES_MAX, PARTIAL_MATCHES_MAX, matcher, rows, accounts);
         }
         self.replaying.start += 1;
         if self.replaying.is_empty() { self.finish_match(accepted, matcher, rows, accounts) } else { Ok(()) }
@@ -304,17 +360,4 @@ fn add_thread(attempts: &mut Attempts, from: usize, thread: Thread, seen: &mut H
         entry.insert(thread);
     }
     attempts.threads.push(thread);
-}
-
-fn check_count(partial_matches: usize) -> Result<()> {
-    if partial_matches > PARTIAL_MATCHES_MAX {
-        Err(over_limit(&format!("{PARTIAL_MATCHES_MAX} partial matches")))
-    } else {
-        Ok(())
-    }
-}
-
-fn over_limit(limit: &str) -> Diagnostic {
-    Diagnostic::new(Code::PatternFailed, format!("a partition of MATCH_RECOGNIZE has more than {limit}"))
-        .hint("add or shorten WITHIN, make the conditions of repeated variables stricter, or partition by more columns")
 }

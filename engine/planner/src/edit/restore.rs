@@ -16,6 +16,7 @@ use crate::job::JobPlan;
 use crate::job::planner::{Inherited, Planner};
 use crate::runtime::restore::{Migration, Origin, StoredCheckpoint};
 use crate::settings::resync::ResyncRequest;
+use crate::settings::version::PlanRule;
 use crate::stream::plan::StreamNode;
 
 /// The plan that wrote a checkpoint.
@@ -210,7 +211,9 @@ impl Planner {
         let search = Search { planner: self, sql, old: &outline, facts };
         let mut best = fresh.and_then(|plan| search.best(plan));
         let has_older_rules = old.job.edition() != self.edition || !old.job.withheld_rules().is_empty();
-        if has_older_rules && !best.as_ref().is_ok_and(|best| best.outcome.is_exact()) {
+        // Waiting rows can be sorted again, but the job would then find other matches than it has so far.
+        let has_other_ties = old.job.withheld_rules().contains(&PlanRule::TiesByPosition);
+        if has_older_rules && (has_other_ties || !best.as_ref().is_ok_and(|best| best.outcome.is_exact())) {
             let mut planner = self.clone().edition(old.job.edition());
             if !old.job.withheld_rules().is_empty() {
                 planner = planner.version(old.job.version());

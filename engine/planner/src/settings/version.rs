@@ -113,6 +113,8 @@ pub enum PlanRule {
     ProvenJoins,
     /// Keep all integer digits that are declared for the argument of an average.
     LongAverages,
+    /// Order the rows of a pattern that `ORDER BY` doesn't by their position in the source, not by the columns that are read.
+    TiesByPosition,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -166,6 +168,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("whole-changelogs", 4, "keep all rows of a changelog, unless its table has scan.changelog.filter"),
     ("proven-joins", 4, "choose another join order or a delta join only where keys or sizes limit its cost"),
     ("long-averages", 4, "keep all integer digits that are declared for the argument of an average"),
+    ("ties-by-position", 4, "match rows of the same time in the order of their file or partition, whatever the measures read"),
 ];
 
 /// The setting that selects a version.

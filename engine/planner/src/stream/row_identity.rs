@@ -216,7 +216,7 @@ fn latest_ambiguous_delete_us(builder: &Builder<'_>, node: NodeId) -> Option<i64
 }
 
 /// Makes the window and each step of `stream` pass these columns of its node on. Returns where they end up.
-fn through_steps(
+pub(crate) fn through_steps(
     builder: &Builder<'_>,
     mut stream: Stream,
     mut columns: Vec<usize>,

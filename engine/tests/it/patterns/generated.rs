@@ -1,7 +1,6 @@
 //! Generated clauses against the [model](super::model), over unordered and late rows, with crashes and changing core counts.
 
 use serde_json::json;
-use tiderace_engine::error::Code;
 use tiderace_engine::plan::Planner;
 use tiderace_testing::rounds;
 
@@ -82,13 +81,15 @@ fn clause(rng: &mut Rng) -> Clause {
     }
 }
 
-/// A query and its rows; `None` if the model can't judge it. Ties are broken by `id`, the first column.
+/// A query and its rows; `None` if the model can't judge it. Ties are broken by arrival.
 fn case(rng: &mut Rng, arrived: &[Event], in_time: &[Event]) -> Option<(String, Vec<String>)> {
     let (clause, is_keyed) = (clause(rng), rng.below(4) > 0);
     let order = pick(rng, &["ts", "ts, v DESC NULLS LAST", if clause.within_ms.is_none() { "pt" } else { "ts, id" }]);
     let mut rows = if order == "pt" { arrived } else { in_time }.to_vec();
     if order != "pt" {
-        rows.sort_by_key(|row| (row.ms, std::cmp::Reverse(row.v.filter(|_| order.contains("DESC"))), row.id));
+        rows.sort_by_key(|row| {
+            (row.ms, std::cmp::Reverse(row.v.filter(|_| order.contains("DESC"))), order.contains("id").then_some(row.id))
+        });
     }
     let key = |row: &Event| row.k.filter(|_| is_keyed);
     rows.sort_by_key(key);
@@ -144,7 +145,9 @@ fn check(seed: u64) -> usize {
     }
     let cases = Vec::from_iter(std::iter::repeat_with(|| case(rng, &arrived, &in_time)).flatten().take(CLAUSES_PER_JOB));
     let views = cases.iter().enumerate().map(|(at, (query, _))| format!("CREATE MATERIALIZED VIEW v{at} AS {query};\n"));
-    let (job, sql) = (EditedJob::new(&[]), format!("SET 'on_error' = 'skip'; {TABLE} {}", String::from_iter(views)));
+    let job = EditedJob::new(&[]);
+    let policy = "SET 'on_error' = 'dead_letter(bad)'; CREATE TABLE bad (message STRING) WITH (${o});";
+    let sql = format!("{policy} {TABLE} {}", String::from_iter(views));
     let push = |run: &Run, batch: &[Event]| {
         let rows = Vec::from_iter(batch.iter().map(|row| json!({"id": row.id, "k": row.k, "v": row.v, "ms": row.ms})));
         run.0.input("t")?.push_rows(&rows).and_then(|()| run.0.flush())
@@ -167,11 +170,11 @@ fn check(seed: u64) -> usize {
         }
         run.0.finish().map(|_| run)
     };
-    let run = match finished() {
-        // Several aggregates over alternatives can exceed the limit on partial matches.
-        Err(error) if error.code == Code::PatternFailed && error.message.contains("partial matches") => return 0,
-        run => run.unwrap_or_else(|error| panic!("seed {seed}: {error}\n{sql}")),
-    };
+    let run = finished().unwrap_or_else(|error| panic!("seed {seed}: {error}\n{sql}"));
+    // Several aggregates over alternatives can exceed the limit on partial matches.
+    if job.output("o").keys().any(|message| message.contains("partial matches")) {
+        return 0;
+    }
     for (at, (query, expected)) in cases.iter().enumerate() {
         assert_eq!(&run.view(&format!("v{at}")), expected, "seed {seed}: {query}");
     }

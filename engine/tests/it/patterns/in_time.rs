@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use tiderace_engine::error::Code;
 use tiderace_engine::plan::Verdict;
+use tiderace_engine::runtime::JobReport;
 
 use super::TABLE;
 use crate::edits::EditedJob;
@@ -82,14 +83,58 @@ fn more_partitions_than_advance_together() {
     assert_eq!(run.finish().view("m"), Vec::from_iter((1000..6000).map(|k| format!("{k} {}", 2 * k + 3))));
 }
 
+/// How many rows were rejected as the start of a match.
+fn rejected_attempts(report: &JobReport) -> u64 {
+    let counts = report.progress.nodes.iter().flat_map(|node| &node.rejected);
+    counts.filter(|(code, _)| *code == Code::PatternFailed).map(|(_, count)| count).sum()
+}
+
+/// Each row of a power of two doubles the partial matches of every attempt.
+const DOUBLING: &str = "FIRST(id) AS f, count(*) AS n PATTERN ((A | B)+ C) DEFINE C AS v < 0 AND coalesce(sum(A.v), 0) >= 0";
+
 #[test]
-fn too_many_partial_matches_fail_the_job_under_any_policy() {
+fn too_many_partial_matches_fail_the_job_by_default() {
     let job = EditedJob::new(&[]);
-    let sql = view("count(*) AS n PATTERN ((A | B)+ C) DEFINE C AS sum(A.v) < 0");
-    let run = job.start(&format!("SET 'on_error' = 'skip'; {sql}"), 1);
+    let run = job.start(&view(DOUBLING), 1);
     run.0.input("t").unwrap().push_rows(&rows(1, 0, (0..14).map(|bit| 1 << bit))).unwrap();
     let error = run.0.finish().unwrap_err();
     assert!(error.code == Code::PatternFailed && error.message.contains("10000 partial matches"), "{error}");
+}
+
+/// An attempt with `n` rows has `3 * 2^n` partial matches, so the ten youngest fit in the limit.
+#[test]
+fn a_busy_key_loses_only_its_oldest_attempts_under_skip_and_dead_letter() {
+    for policy in ["skip", "dead_letter(bad)"] {
+        let job = EditedJob::new(&[]);
+        let bad = "CREATE TABLE bad (code STRING, raw STRING) WITH (${o});";
+        let run = job.start(&format!("SET 'on_error' = '{policy}'; {bad} {}", view(DOUBLING)), 1);
+        let busy = rows(1, 0, (0..14).map(|bit| 1 << bit).chain([-1]));
+        run.insert("t", &[busy, rows(2, 0, [1, 2, -1])].concat());
+        let report = run.0.finish().unwrap();
+        let rejected = rejected_attempts(&report);
+        assert_eq!(run.view("m"), ["1 4 11", "2 0 3"], "{policy}");
+        assert_eq!(rejected, 4, "{policy}");
+        assert!(policy == "skip" || job.output("o").len() == 4, "{:?}", job.output("o"));
+    }
+}
+
+#[test]
+fn partial_matches_with_too_many_bytes_follow_the_row_policy() {
+    let long = "(SELECT *, repeat('x', 1000000) || CAST(v AS STRING) AS text FROM t)";
+    let sql =
+        view("A.id AS f PATTERN (A X*? B) DEFINE B AS B.text = A.text").replace("FROM t MATCH", &format!("FROM {long} MATCH"));
+    for policy in ["fail", "skip"] {
+        let job = EditedJob::new(&[]);
+        let run = job.start(&format!("SET 'on_error' = '{policy}'; {sql}"), 1);
+        run.0.input("t").unwrap().push_rows(&rows(1, 0, (0..20).chain([19]))).unwrap();
+        match run.0.finish() {
+            Ok(report) => {
+                assert!(policy == "skip" && rejected_attempts(&report) > 0);
+                assert_eq!(run.view("m"), ["1 19"]);
+            }
+            Err(error) => assert!(policy == "fail" && error.message.contains("16 MiB"), "{error}"),
+        }
+    }
 }
 
 #[test]

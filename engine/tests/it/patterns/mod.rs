@@ -4,6 +4,7 @@ mod generated;
 mod in_time;
 mod model;
 mod plans;
+mod ties;
 
 const DELAY_MS: i64 = 5;
 const TABLE: &str = "CREATE TABLE t (id BIGINT, k BIGINT, v BIGINT, ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms, 3), pt AS PROCTIME(),

@@ -1,5 +1,6 @@
 //! What the planner shows of a pattern.
 
+use tiderace_engine::error::Code;
 use tiderace_engine::plan::{ExplainFormat, JobPlan, Planner};
 
 use super::TABLE;
@@ -31,4 +32,21 @@ fn plain_comparisons_need_no_batch() {
 fn a_view_is_shown_as_it_was_written() {
     let create = format!("CREATE VIEW m AS\n{}", query("v > A.v"));
     assert_eq!(plan(&format!("{create}; SHOW CREATE VIEW m; SELECT * FROM m")).texts, [create]);
+}
+
+#[test]
+fn a_greedy_quantifier_that_can_give_rows_back_is_noted() {
+    for (pattern, has_note) in [
+        ("A+ B", true),
+        ("A B* A", true),
+        ("A{1,3} B", true),
+        ("A? B", true),
+        ("A+? B", false),
+        ("A{3} B", false),
+        ("A B+", false),
+    ] {
+        let notes = plan(&query("v > 0").replace("A+ B", pattern)).notes;
+        let is_noted = notes.iter().any(|note| note.code == Code::OtherInFlink && note.message.contains("greedy"));
+        assert_eq!(is_noted, has_note, "{pattern}");
+    }
 }

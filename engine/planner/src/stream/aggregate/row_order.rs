@@ -73,7 +73,7 @@ fn has_primary_key(builder: &Builder<'_>, node: &RowOrder) -> bool {
 }
 
 /// The position of a row of an append-only stream: by `time`, or else by the job's clock, and then by arrival.
-pub(super) fn by_arrival(time: Option<Expr>) -> DfResult<Expr> {
+pub(crate) fn by_arrival(time: Option<Expr>) -> DfResult<Expr> {
     let now = builtin("proctime")?.call(Vec::new());
     Ok(call(vec![time.unwrap_or_else(|| now.clone()), now], Volatility::Volatile))
 }

@@ -9,6 +9,7 @@ mod key_origins;
 pub(crate) mod keyed_sink;
 pub(crate) mod local_times;
 pub(crate) mod not_null;
+pub(crate) mod positions;
 pub(crate) mod posted_rows;
 pub(crate) mod prefilter;
 pub(crate) mod readers;

@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 
 use datafusion::logical_expr::{Aggregate, Expr, GroupingSet, LogicalPlan};
 
+use super::positions;
 use crate::bind::context::{Leaf, LeafKind};
+use crate::bind::pattern::PatternMatch;
 use crate::bind::windows::session_call;
 use crate::bind::windows::window_call::WindowTvf;
 use crate::bind::windows::window_value::TIME_OF_WINDOW;
@@ -49,6 +51,8 @@ pub(crate) struct Readers {
     pub shortest_hint_us: Option<i64>,
     /// The `PROCTIME()` columns of the tables.
     pub clocks: HashSet<(String, String)>,
+    /// The tables that a pattern reads directly.
+    pub matched: HashSet<String>,
     visited: HashSet<(String, Reader, bool)>,
     /// The tables and streams whose rows a window function passes on to an operator that keeps them.
     kept_behind_window: HashSet<String>,
@@ -122,6 +126,7 @@ impl Readers {
             let hint_us = state_ttl::of_keys(name).or(state_ttl::of_alias(name)).filter(|us| *us > 0);
             self.shortest_hint_us = self.shortest_hint_us.into_iter().chain(hint_us).min();
         }
+        self.matched.extend(PatternMatch::of(plan).and_then(positions::table_of).map(str::to_owned));
         let reader = match plan {
             LogicalPlan::TableScan(scan) => {
                 let Some(leaf) = scan.source.downcast_ref::<Leaf>() else { return };

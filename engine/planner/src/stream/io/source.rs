@@ -11,7 +11,7 @@ use tiderace_base::record_stamp::RECORD_STAMP;
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::{composite, computed, upserts};
+use super::{composite, computed, positions, upserts};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::physical;
@@ -99,6 +99,9 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     // Appended after the table's columns, to locate rows that are rejected later.
     // Upserts are stored as they are read, and `on_error` must not change what is stored.
     let mut places = if policy == RowPolicy::DeadLetter && upsert_key.is_none() { place_columns(spec) } else { Vec::new() };
+    if upsert_key.is_none() {
+        places.extend(positions::columns(builder, &planned.def, spec));
+    }
     let mut source_fields: Vec<FieldRef> =
         read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
     if let Some(key) = upsert_key {

@@ -3,6 +3,7 @@
 mod deferred;
 mod operands;
 mod predicate;
+mod ties;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::Expr;
 
 use self::operands::Operands;
+use self::ties::Ties;
 use super::{Partitioned, input};
 use crate::bind::pattern::navigation::{parts, replace};
 use crate::bind::pattern::{PatternMatch, index_in};
@@ -19,8 +21,8 @@ use crate::expr::column_at;
 use crate::functions::builtin;
 use crate::normalize::clauses::pattern::{Navigation, Shape, invalid};
 use crate::operators::over::{Frame, FrameUnits, OverCall, OverFunction, OverPlan};
-use crate::operators::pattern::{PatternPlan, Skip};
-use crate::operators::rank::{Clock, TimeSort};
+use crate::operators::pattern::{Pattern, PatternPlan, Skip};
+use crate::operators::rank::Clock;
 use crate::parse::interval;
 use crate::stream::builder::{Builder, with_types};
 use crate::stream::emission::Emission;
@@ -31,15 +33,12 @@ use crate::stream::properties::{ChangeKind, Stream, TimeRole};
 use crate::tree::Walk;
 
 pub(crate) fn plan(builder: &mut Builder<'_>, node: &PatternMatch, emission: &Emission) -> Result<Stream> {
-    if node.shape.has_default_skip {
-        let what = "without AFTER MATCH, matches do not overlap; in Flink they do";
-        let hint = "write AFTER MATCH SKIP PAST LAST ROW, or SKIP TO NEXT ROW for Flink's result";
-        builder.notes.borrow_mut().push(builder.unsupported(Code::OtherInFlink, what, hint));
-    }
+    note_differences_from_flink(builder, &node.shape);
     // A pattern needs final rows, whatever the statement emits.
     let (stream, wants_late) = input(builder, &node.input, &Emission { wants_late: emission.wants_late, ..Emission::default() })?;
+    let (stream, ties) = Ties::choose(builder, node, stream)?;
     let mut rows = Partitioned { wants_late, ..Partitioned::new(builder, stream, &node.keys, &node.order, &[])? };
-    let clock = Clock { emits_late: false, ..sort(builder, &mut rows, &node.shape)? };
+    let clock = Clock { emits_late: false, ..sort(builder, &mut rows, &node.shape, &ties)? };
     let mut exprs = [&node.conditions[..], &node.values].concat();
     add_previous_values(builder, &mut rows, &mut exprs)?;
     let (conditions, values) = exprs.split_at(node.conditions.len());
@@ -67,17 +66,40 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &PatternMatch, emission: &Em
     Ok(Stream { shown, ..Stream::behind(id, schema, roles, ChangeKind::Append, rows.stream.has_watermark) })
 }
 
+fn note_differences_from_flink(builder: &Builder<'_>, shape: &Shape) {
+    let note = |what, hint| builder.notes.borrow_mut().push(builder.unsupported(Code::OtherInFlink, what, hint));
+    if shape.has_default_skip {
+        note(
+            "without AFTER MATCH, matches do not overlap; in Flink they do",
+            "write AFTER MATCH SKIP PAST LAST ROW, or SKIP TO NEXT ROW for Flink's result",
+        );
+    }
+    if can_give_rows_back(&shape.pattern, false) {
+        note(
+            "a greedy quantifier gives rows back if the rest of the pattern needs them; in Flink it keeps them, and misses that match",
+            "this matters only if a row can also fit the next variable. For Flink's result, exclude such rows in that variable's condition",
+        );
+    }
+}
+
+/// Whether a greedy quantifier has a choice, and something after it. `is_followed` says that of `pattern` as a whole.
+fn can_give_rows_back(pattern: &Pattern, is_followed: bool) -> bool {
+    match pattern {
+        Pattern::Variable(_) => false,
+        Pattern::Sequence(parts) => {
+            parts.iter().enumerate().any(|(at, part)| can_give_rows_back(part, is_followed || at + 1 < parts.len()))
+        }
+        Pattern::Alternatives(parts) => parts.iter().any(|part| can_give_rows_back(part, is_followed)),
+        Pattern::Repeat { body, min, max, is_greedy } => {
+            is_followed && *is_greedy && *max != Some(*min) || can_give_rows_back(body, is_followed || *max != Some(1))
+        }
+    }
+}
+
 /// Brings each partition's rows into their order, and returns the clock of `WITHIN`.
-fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape) -> Result<Clock> {
+fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape, ties: &Ties) -> Result<Clock> {
     if let Some(clock) = rows.time_order() {
-        // The order of arrival would depend on the number of cores.
-        let breaks_ties = |at: &usize| {
-            let is_known = rows.by.keys.contains(at) || rows.by.order.iter().any(|(column, _)| column == at);
-            !is_known
-                && rows.stream.roles[*at] != TimeRole::Processing
-                && TimeSort::can_order(rows.by.input.field(*at).data_type())
-        };
-        let ties = (0..rows.by.input.fields().len()).filter(breaks_ties).collect();
+        let ties = ties.for_time_sort(rows);
         rows.sort_by_time_and(builder, clock, ties)?;
         return Ok(clock);
     }
@@ -105,6 +127,7 @@ fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape) -> Res
             ("WITHIN needs rows that are ordered by time", "begin ORDER BY with a TIMESTAMP column, ascending")
         }
         true => {
+            ties.extend_order(builder, rows)?;
             rows.sort_in_the_end(builder)?;
             return match time {
                 Some(column) => Ok(Clock { column, delay_us: 1, is_processing: false, emits_late: false }),
