@@ -23,6 +23,8 @@ use crate::template::{Template, Values};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const URL_BYTES_MAX: usize = 32 << 10;
+/// Only some replicas of a gateway may lack the route, so one confirmation could be chance.
+const NOT_FOUND_CONFIRMATIONS: usize = 4;
 
 pub(crate) struct Endpoint {
     /// Names the server in messages. The rest of the URL may be a secret.
@@ -38,6 +40,8 @@ pub(crate) struct Endpoint {
     tokens: Option<Tokens>,
     /// A `Retry-After` holds back all requests of the table in this process.
     paused_until: Mutex<Instant>,
+    /// The last lookup that has found a row.
+    last_hit: Mutex<Option<Request>>,
 }
 
 /// The responses that are neither a success nor a failure.
@@ -49,21 +53,16 @@ pub(crate) enum Ignored {
 }
 
 impl Ignored {
-    fn contains(&self, reply: &Reply) -> Attempt<bool> {
+    fn contains(&self, status: StatusCode) -> bool {
         match self {
-            Self::OwnNotFound if gateway::has_no_route(reply) => {
-                let why = format!(
-                    "status 404 from what seems to be a gateway (if it means that the key has no row, set '{NO_ROW_CODES}' = '404')"
-                );
-                Err(Fault::Unavailable(why, reply.retry_after()))
-            }
-            Self::OwnNotFound => Ok(reply.status == StatusCode::NOT_FOUND),
-            Self::Statuses(codes) => Ok(codes.contains(reply.status)),
+            Self::OwnNotFound => status == StatusCode::NOT_FOUND,
+            Self::Statuses(codes) => codes.contains(status),
         }
     }
 }
 
 /// The same in each try.
+#[derive(Clone)]
 pub(crate) struct Request {
     url: Url,
     headers: HeaderMap,
@@ -99,6 +98,7 @@ impl Endpoint {
             tls: Tls::read(options, TLS, uses_tls)?,
             tokens,
             paused_until: Mutex::new(Instant::now()),
+            last_hit: Mutex::new(None),
         }))
     }
 
@@ -147,8 +147,8 @@ impl Endpoint {
 
     /// Tries once. Callers wait for the end of [`Self::pause`] first.
     pub(crate) async fn send(&self, client: &Client, request: &Request) -> Attempt<Outcome> {
-        let outcome = self.send_with_login(client, request).await.and_then(|reply| match reply.status {
-            _ if self.ignored.contains(&reply)? => Ok(Outcome::Ignored),
+        let outcome = self.send_to_service(client, request).await.and_then(|reply| match reply.status {
+            status if self.ignored.contains(status) => Ok(Outcome::Ignored),
             status if self.success.contains(status) => Ok(Outcome::Accepted(reply)),
             status if self.retried.contains(status) => Err(Fault::Unavailable(format!("status {status}"), reply.retry_after())),
             _ => Ok(Outcome::Refused(reply)),
@@ -158,6 +158,36 @@ impl Endpoint {
             *until = (Instant::now() + *pause).max(*until);
         }
         outcome
+    }
+
+    /// A service's 404 may look like a gateway's. It is the service's if it comes again while another key still has its row.
+    async fn send_to_service(&self, client: &Client, request: &Request) -> Attempt<Reply> {
+        let mut reply = self.send_with_login(client, request).await?;
+        if !matches!(self.ignored, Ignored::OwnNotFound) {
+            return Ok(reply);
+        }
+
+        for _ in 0..NOT_FOUND_CONFIRMATIONS {
+            if !gateway::has_no_route(&reply) {
+                break;
+            }
+            if !self.repeats_last_hit(client).await? {
+                let why = format!(
+                    "status 404 from what seems to be a gateway (if it means that the key has no row, set '{NO_ROW_CODES}' = '404')"
+                );
+                return Err(Fault::Unavailable(why, reply.retry_after()));
+            }
+            reply = self.send_with_login(client, request).await?;
+        }
+        if self.success.contains(reply.status) {
+            *lock(&self.last_hit) = Some(request.clone());
+        }
+        Ok(reply)
+    }
+
+    async fn repeats_last_hit(&self, client: &Client) -> Attempt<bool> {
+        let Some(hit) = lock(&self.last_hit).clone() else { return Ok(false) };
+        Ok(self.success.contains(self.send_with_login(client, &hit).await?.status))
     }
 
     async fn send_with_login(&self, client: &Client, request: &Request) -> Attempt<Reply> {

@@ -142,6 +142,17 @@ fn only_the_404_of_the_service_means_no_row() {
 }
 
 #[test]
+fn a_404_like_a_gateways_means_no_row_while_other_keys_have_theirs() {
+    for body in ["404 page not found", "<html><body>Cannot GET</body></html>"] {
+        let server = Server::start(move |request| match id(request) {
+            2 => reply(404, body),
+            _ => reply(200, json!({"v": "a"})),
+        });
+        assert_eq!(look_up(&server.url, "", 3, "").unwrap(), ["1=a", "2=NULL", "3=a"], "{body}");
+    }
+}
+
+#[test]
 fn only_failed_requests_are_repeated() {
     let server = Server::start(|request| match id(request) {
         id if id % 10 == 0 && request.repeats < 2 => reply(500, ""),
