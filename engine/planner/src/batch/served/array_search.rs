@@ -6,6 +6,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 
 use crate::bind::constants;
+use crate::bind::types::text_literals;
 use crate::tree::{PlanWalk, Walk};
 
 /// In all lists of a query. Each counts twice towards the size of its plan, in its filter and in the scan below.
@@ -60,6 +61,11 @@ fn constant(array: &Expr) -> Option<ScalarValue> {
         return ScalarValue::try_from_array(&constants::value_of(array).ok()?.into_array(1).ok()?, 0).ok();
     }
     let Expr::Cast(cast) = array else { return array.as_literal().cloned() };
+    let is_plain = matches!(cast.field.data_type(), List(item) if item.data_type().is_integer() || item.data_type().is_string());
+    if is_plain && cast.expr.as_literal().is_some_and(|text| text.data_type().is_string()) {
+        return constant(&text_literals::array(&cast.expr, &cast.field, false).ok()?);
+    }
+
     let value = constant(&cast.expr)?;
     let (List(from), List(to)) = (value.data_type(), cast.field.data_type()) else { return None };
     let (from, to) = (from.data_type(), to.data_type());
@@ -71,7 +77,6 @@ fn constant(array: &Expr) -> Option<ScalarValue> {
 fn is_literal(element: &Expr) -> bool {
     match element {
         Expr::Cast(cast) => is_literal(&cast.expr),
-        Expr::ScalarFunction(call) => call.name() == "number_cast" && call.args.iter().all(is_literal),
         _ => element.as_literal().is_some(),
     }
 }

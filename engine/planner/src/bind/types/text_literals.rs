@@ -54,7 +54,7 @@ fn text_of(expr: &Expr) -> Option<&str> {
 }
 
 /// Replaces a cast of text to an array. Each element gets its own cast, so that the rules for numbers and times apply to it.
-pub(in crate::bind) fn array(text: &Expr, to: &FieldRef, is_try: bool) -> Result<Expr> {
+pub(crate) fn array(text: &Expr, to: &FieldRef, is_try: bool) -> Result<Expr> {
     let null = || cast(lit(ScalarValue::Null), to, false);
     match (text, text_of(text)) {
         (Expr::Cast(inner), _) if inner.field.data_type().is_string() => array(&inner.expr, to, is_try),
