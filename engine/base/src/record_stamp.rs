@@ -58,31 +58,44 @@ impl RecordStamp {
 pub struct RowImage {
     /// The same for a new row and for the old row of its next change.
     pub hash: u32,
+    /// A hash of the ID of the change's transaction; 0 if the record has none.
+    pub transaction: u32,
     /// No delete will come for the key's previous row, as with a snapshot, or an update without its old row.
     pub overwrites: bool,
 }
 
 impl RowImage {
     /// The length of an encoded image.
-    pub const BYTES: usize = 5;
+    pub const BYTES: usize = 9;
 
     /// The image of a row as its record has it.
     #[must_use]
     pub fn of(row: &[u8]) -> Self {
-        Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, overwrites: false }
+        Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, transaction: 0, overwrites: false }
+    }
+
+    /// The image in the transaction with this ID, in any encoding.
+    #[must_use]
+    pub fn in_transaction(self, id: Option<&[u8]>) -> Self {
+        Self { transaction: id.map_or(0, |id| Self::of(id).hash), ..self }
     }
 
     /// Its form in a column.
     #[must_use]
     pub fn encode(self) -> [u8; Self::BYTES] {
         let [a, b, c, d] = self.hash.to_le_bytes();
-        [a, b, c, d, u8::from(self.overwrites)]
+        let [e, f, g, h] = self.transaction.to_le_bytes();
+        [a, b, c, d, e, f, g, h, u8::from(self.overwrites)]
     }
 
     /// Reads the image after the stamp at the start of `bytes`.
     #[must_use]
     pub fn after_stamp(bytes: &[u8]) -> Option<Self> {
-        let [a, b, c, d, overwrites] = *bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
-        Some(Self { hash: u32::from_le_bytes([a, b, c, d]), overwrites: overwrites != 0 })
+        let [a, b, c, d, e, f, g, h, overwrites] = *bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
+        Some(Self {
+            hash: u32::from_le_bytes([a, b, c, d]),
+            transaction: u32::from_le_bytes([e, f, g, h]),
+            overwrites: overwrites != 0,
+        })
     }
 }

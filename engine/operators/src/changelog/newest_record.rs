@@ -1,7 +1,7 @@
 //! What [`UpsertOrder`](super::UpsertOrder) stores about a key.
 //!
 //! ```text
-//! stamp (28 bytes) [hash of the row (4) [mark of a displaced row (4)]…] flags (1)
+//! stamp (28 bytes) [hash of the row (4) its transaction (4) [mark of a displaced row (4)]…] flags (1)
 //! ```
 
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
@@ -13,6 +13,8 @@ const DELETED: u8 = 1;
 const INHERITS_VALUES: u8 = 2;
 const IS_TRACED: u8 = 4;
 const DISPLACED_UNKNOWN: u8 = 8;
+const DISPLACED_EQUAL: u8 = 16;
+const AWAITS_DELETE: u8 = 32;
 
 /// One row of a record.
 #[derive(Clone, Copy)]
@@ -33,6 +35,10 @@ impl Upsert {
     pub(super) fn hash(&self) -> Option<u32> {
         self.image.map(|image| image.hash)
     }
+
+    fn transaction(&self) -> u32 {
+        self.image.map_or(0, |image| image.transaction)
+    }
 }
 
 /// The newest record of a key that has passed.
@@ -46,10 +52,22 @@ pub(super) struct NewestRecord {
     pub is_traced: bool,
     /// Of the row's image.
     pub hash: Option<u32>,
+    /// Of the row's image too.
+    transaction: u32,
+    equal_row: EqualRow,
     /// The rows that another one has replaced before their delete, the latest first. 0 stands for none.
     displaced: [u32; DISPLACED_MAX],
     /// One of them has no hash, as an earlier release has read it.
     displaced_unknown: bool,
+}
+
+/// Whether the key's row has displaced an equal one. Only their transactions tell that from a repeated change, and a deferred
+/// constraint has the earlier row deleted within the transaction of the later.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EqualRow {
+    None,
+    AwaitsDelete,
+    Deleted,
 }
 
 /// A row's delete comes from the partition of its insert. A delete with only its key may look like a row of another one.
@@ -67,6 +85,8 @@ impl NewestRecord {
             inherits_values: !new.is_delete && new.omits_values && inherits_values,
             is_traced: last.is_none() && !new.is_delete && new.image.is_some(),
             hash: new.hash(),
+            transaction: new.transaction(),
+            equal_row: EqualRow::None,
             displaced: [0; DISPLACED_MAX],
             displaced_unknown: false,
         };
@@ -78,6 +98,10 @@ impl NewestRecord {
             next.displaced_unknown = last.displaced_unknown || last.hash.is_none();
             if let Some(hash) = last.hash.filter(|hash| Some(*hash) != next.hash) {
                 next.displace(mark(hash, &last.stamp));
+            }
+            let is_other_transaction = last.transaction.min(next.transaction) != 0 && last.transaction != next.transaction;
+            if last.hash == next.hash && (is_other_transaction || last.equal_row != EqualRow::None) {
+                next.equal_row = EqualRow::AwaitsDelete;
             }
         }
         if let Some(hash) = next.hash {
@@ -94,6 +118,11 @@ impl NewestRecord {
     /// Whether `new` is the delete of a displaced row, which must leave the current one. That row stays known, as its delete may
     /// be repeated.
     pub(super) fn absorbs(&mut self, new: &Upsert) -> bool {
+        if self.equal_row == EqualRow::AwaitsDelete && self.is_deleted_by(new) && self.transaction == new.transaction() {
+            self.equal_row = EqualRow::Deleted;
+            return true;
+        }
+
         let Some(hash) = new.hash().filter(|_| new.is_delete && !self.is_deleted_by(new)) else { return false };
         let mark = mark(hash, &new.stamp);
         if !self.displaced.contains(&mark) && std::mem::take(&mut self.displaced_unknown) {
@@ -127,6 +156,7 @@ impl NewestRecord {
         bytes.extend(self.stamp.encode());
         if let Some(hash) = self.hash {
             bytes.extend(hash.to_le_bytes());
+            bytes.extend(self.transaction.to_le_bytes());
             bytes.extend(self.displaced.iter().filter(|mark| **mark != 0).flat_map(|mark| mark.to_le_bytes()));
         }
         let flags = [
@@ -134,6 +164,8 @@ impl NewestRecord {
             (self.inherits_values, INHERITS_VALUES),
             (self.is_traced, IS_TRACED),
             (self.displaced_unknown, DISPLACED_UNKNOWN),
+            (self.equal_row != EqualRow::None, DISPLACED_EQUAL),
+            (self.equal_row == EqualRow::AwaitsDelete, AWAITS_DELETE),
         ];
         bytes.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
     }
@@ -148,6 +180,12 @@ impl NewestRecord {
             inherits_values: flags & INHERITS_VALUES != 0,
             is_traced: flags & IS_TRACED != 0,
             hash: hashes.next(),
+            transaction: hashes.next().unwrap_or(0),
+            equal_row: match flags & (DISPLACED_EQUAL | AWAITS_DELETE) {
+                0 => EqualRow::None,
+                DISPLACED_EQUAL => EqualRow::Deleted,
+                _ => EqualRow::AwaitsDelete,
+            },
             displaced: std::array::from_fn(|_| hashes.next().unwrap_or(0)),
             displaced_unknown: flags & DISPLACED_UNKNOWN != 0,
         })

@@ -92,6 +92,7 @@ struct Envelope<'a> {
     before: Option<&'a str>,
     after: Option<&'a str>,
     op: Option<&'a str>,
+    source: Option<&'a str>,
     /// The enclosing object.
     whole: &'a str,
 }
@@ -116,15 +117,15 @@ impl DebeziumLines {
     }
 
     fn envelope<'a>(&mut self, text: &'a str) -> Decode<Envelope<'a>> {
-        const NAMES: [&str; 3] = ["before", "after", "op"];
+        const NAMES: [&str; 4] = ["before", "after", "op", "source"];
         if self.schema_include != Some(false)
             && let Some(whole) = self.behind_known_schema(text)
         {
-            let [before, after, op] = members(whole, NAMES, &mut self.scratch)?;
-            return Ok(Envelope { before, after, op, whole });
+            let [before, after, op, source] = members(whole, NAMES, &mut self.scratch)?;
+            return Ok(Envelope { before, after, op, source, whole });
         }
-        let [before, after, op, payload, schema] =
-            members(text, ["before", "after", "op", "payload", "schema"], &mut self.scratch)?;
+        let [before, after, op, source, payload, schema] =
+            members(text, ["before", "after", "op", "source", "payload", "schema"], &mut self.scratch)?;
         let whole = match (self.schema_include, payload, op) {
             (Some(true), None, _) if !text.contains("\"payload\":") => {
                 return flaw(Code::BadRecord, "the envelope has no 'payload', but 'debezium-json.schema-include' is true");
@@ -132,12 +133,12 @@ impl DebeziumLines {
             (Some(true), Some(payload), _) | (None, Some(payload), None) => payload,
             _ => {
                 self.use_schema(None);
-                return Ok(Envelope { before, after, op, whole: text });
+                return Ok(Envelope { before, after, op, source, whole: text });
             }
         };
         self.use_schema(schema);
-        let [before, after, op] = members(whole, NAMES, &mut self.scratch)?;
-        Ok(Envelope { before, after, op, whole })
+        let [before, after, op, source] = members(whole, NAMES, &mut self.scratch)?;
+        Ok(Envelope { before, after, op, source, whole })
     }
 
     /// The payload, if the record begins with the schema that is in use: most of each record, and always the same.
@@ -388,13 +389,17 @@ impl LineDecoder for DebeziumLines {
 
     fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
         let envelope = self.envelope(text)?;
+        let source = envelope.source.and_then(|source| members(source, ["txId"], &mut self.scratch).ok());
+        let transaction = source.and_then(|[id]| id).map(str::as_bytes);
+
         let old_row = envelope.before.filter(|_| matches!(envelope.op, Some("\"u\"" | "\"d\"")));
         if let Some(old_row) = old_row {
-            images.push(RowImage::of(self.row(old_row).as_bytes()));
+            images.push(RowImage::of(self.row(old_row).as_bytes()).in_transaction(transaction));
         }
         if let Some(op @ ("\"c\"" | "\"r\"" | "\"u\"")) = envelope.op {
             let overwrites = op != "\"c\"" && old_row.is_none();
-            images.push(RowImage { overwrites, ..RowImage::of(self.after(&envelope, op)?.as_bytes()) });
+            let image = RowImage::of(self.after(&envelope, op)?.as_bytes()).in_transaction(transaction);
+            images.push(RowImage { overwrites, ..image });
         }
         Ok(())
     }

@@ -62,6 +62,31 @@ fn a_delete_leaves_the_row_that_has_replaced_its_own() {
 }
 
 #[test]
+fn transactions_tell_an_equal_row_from_a_repeated_insert() {
+    let of = |transaction: i32, mut changes: Vec<Value>| {
+        for change in &mut changes {
+            change["source"] = json!({ "txId": transaction });
+        }
+        changes
+    };
+    let shift = || of(2, vec![delete(seat(1, "a")), insert(seat(2, "a")), delete(seat(2, "a")), insert(seat(3, "a"))]);
+    let cases = [
+        (shift(), "2 50"),
+        ([shift(), shift()].concat(), "2 50"),
+        ([shift(), of(2, vec![delete(seat(2, "a"))])].concat(), "1 30"),
+        (of(1, vec![insert(seat(2, "a")), delete(seat(2, "a"))]), "1 10"),
+        // The table was truncated, which Debezium leaves out.
+        ([of(2, vec![insert(seat(2, "a"))]), of(3, vec![delete(seat(2, "a"))])].concat(), "1 10"),
+    ];
+    for (at, (changes, expected)) in cases.into_iter().enumerate() {
+        let topic = format!("displaced-equal-{at}");
+        SHARED.topic(&topic, 1);
+        send(&topic, &[of(1, vec![insert(seat(1, "a")), insert(seat(2, "a"))]), changes.clone()].concat());
+        assert_eq!(select(&SHARED.table(SEATS, &topic, &[DEBEZIUM, BOUNDED]), TOTALS, 1), [expected], "{changes:?}");
+    }
+}
+
+#[test]
 fn a_displaced_row_is_remembered_through_a_rescale() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "displaced-rescale";

@@ -281,8 +281,12 @@ impl RowReader for ChangeReader {
         let parts = split_fields(types, self.envelope, record)?;
         let Some(Datum::Text(op)) = named(&parts, "op").and_then(|op| datum(types, op)) else { return Ok(()) };
         let row = |name: &str| named(&parts, name).filter(|row| datum(types, *row).is_none());
+        let source = row("source").map(|(field, bytes)| split_fields(types, field.kind, bytes)).transpose()?;
+        let transaction = source.and_then(|source| named(&source, "txId")).map(|(_, id)| id);
         // `before` and `after` may be different branches of their unions.
-        let image = |field: &Member, bytes: &[u8]| unwrapped(types, field.kind, bytes).map(|(_, row)| RowImage::of(row.rest));
+        let image = |field: &Member, bytes: &[u8]| {
+            unwrapped(types, field.kind, bytes).map(|(_, row)| RowImage::of(row.rest).in_transaction(transaction))
+        };
 
         let old_row = row("before").filter(|_| matches!(op, "u" | "d"));
         if let Some((field, bytes)) = old_row {

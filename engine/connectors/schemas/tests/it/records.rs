@@ -219,12 +219,14 @@ fn a_debezium_row_has_the_same_image_as_a_new_row_and_as_an_old_one() {
         { "name": "before", "type": ["null", row] },
         { "name": "after", "type": ["Row", "null"] },
         { "name": "op", "type": "string" },
+        { "name": "source", "type": { "type": "record", "name": "Source", "fields": [{ "name": "txId", "type": "long" }] } },
     ] });
     let mut case = Case::new("debezium-avro-confluent", "id INT", &[]);
     case.schemas.push(json!({ "schema": envelope.to_string() }));
     let mut decoder = decoder(&case, &registry(&case).0);
     // After the frame, the rows (1, 1) and (1, 2): an insert of the first, its update to the second, and the delete of that.
-    let changes: [&[u8]; 3] = [&[0, 0, 2, 2, 2, b'c'], &[2, 2, 2, 0, 2, 4, 2, b'u'], &[2, 2, 4, 2, 2, b'd']];
+    // The last two have one transaction.
+    let changes: [&[u8]; 3] = [&[0, 0, 2, 2, 2, b'c', 2], &[2, 2, 2, 0, 2, 4, 2, b'u', 4], &[2, 2, 4, 2, 2, b'd', 4]];
     let records = changes.map(|change| [&[0; 5], change].concat());
     decode(&mut *decoder, &records);
 
@@ -235,6 +237,8 @@ fn a_debezium_row_has_the_same_image_as_a_new_row_and_as_an_old_one() {
     let [first, first_as_old, second, second_as_old] = images[..] else { panic!("{images:?}") };
     assert_eq!([first.hash, second.hash], [first_as_old.hash, second_as_old.hash]);
     assert_ne!(first.hash, second.hash);
+    assert_eq!(second.transaction, second_as_old.transaction);
+    assert_ne!(first.transaction, second.transaction);
 }
 
 /// A record of [`FLAT_FIELDS`], each in a union with null; sometimes damaged.
