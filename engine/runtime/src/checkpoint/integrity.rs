@@ -4,22 +4,27 @@ use std::path::Path;
 
 use tiderace_storage::inspect::intact_segment_bytes;
 
-use super::directory::UNDO_FOLDER;
+use super::directory::{JOB_FILE, UNDO_FOLDER};
 use super::manifest::{checked_json, has_checksum};
 use crate::cores::undo;
 
 /// How much of a log or a small file is intact; `None` if it is damaged. The rest may be a write that a crash has interrupted. A file
-/// without checksums counts as whole.
+/// without checksums counts as whole, unless it should have one.
 #[must_use]
 pub fn intact_bytes(path: &Path, content: &[u8]) -> Option<usize> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if path.parent().is_some_and(|folder| folder.ends_with(UNDO_FOLDER)) {
         undo::intact_bytes(&name, content)
-    } else if has_checksum(content) {
+    } else if has_checksum(content) || always_has_checksum(&name) {
         checked_json(content).is_ok().then_some(content.len())
     } else {
         intact_segment_bytes(&name, content)
     }
+}
+
+/// Manifests, notes and the job's records. One without its checksum was emptied or overwritten.
+fn always_has_checksum(name: &str) -> bool {
+    name == JOB_FILE || name.ends_with(".json") && ["v0", "plan-0"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -39,5 +44,13 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(intact_bytes(path, &damaged), None, "bit {bit}");
         }
+    }
+
+    #[test]
+    fn an_emptied_or_zeroed_manifest_is_damage() {
+        let path = Path::new("checkpoints/v00000000000000000007-core-1.json");
+        assert_eq!(intact_bytes(path, &[]), None);
+        assert_eq!(intact_bytes(path, &[0; 512]), None);
+        assert_eq!(intact_bytes(Path::new("checkpoints/run-00000000000000000001"), &[]), Some(0));
     }
 }
