@@ -20,9 +20,18 @@ pub fn check(capture: &mut Capture, variables: &Variables) -> Attempt<()> {
         Some(last) => Some(last.gtid.clone()),
         None => likely_last(&log.gtids, &purged, variables),
     };
-    let Some(gtid) = gtid.filter(|gtid| others.contains(gtid) && !purged.contains(gtid)) else { return Ok(()) };
+    let Some(gtid) = gtid.filter(|gtid| others.contains(gtid)) else { return Ok(()) };
 
     let server = &capture.settings.server;
+    // That is usual for a quiet server with a short retention, so the job goes on.
+    if purged.contains(&gtid) {
+        tracing::warn!(
+            "{server} has purged {gtid}, the job's last transaction, so a restore would go unnoticed; if the server was restored \
+             from a backup, run `tiderace resync`"
+        );
+        return Ok(());
+    }
+
     others.remove(&gtid);
     let found = scan(connection, server, &others, |event| match event {
         Event::Gtid(found, committed_us) if found == gtid => Some(committed_us),
