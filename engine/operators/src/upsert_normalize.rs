@@ -4,11 +4,11 @@ mod migration;
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::SchemaRef;
-use tiderace_storage::{RecordRef, TableId};
+use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::batch::{DeltaBatch, REFRESH_WEIGHT, Weights};
-use crate::changelog::Unchanged;
+use crate::changelog::{Displacement, Unchanged};
 use crate::error::{Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
@@ -20,6 +20,8 @@ use crate::state::{Consistency, RowFormat, Rows, Tables, stateful};
 pub struct UpsertNormalize {
     tables: Tables,
     last_rows: TableId,
+    /// The previous row of each key within a [`Displacement`].
+    displaced_rows: TableId,
     key: Vec<usize>,
     codec: KeyCodec,
     format: RowFormat,
@@ -38,6 +40,7 @@ impl UpsertNormalize {
         let mut tables = Tables::of(node);
         Ok(Self {
             last_rows: tables.point("last rows", 1, 0),
+            displaced_rows: tables.optional_point("displaced rows", 1),
             tables,
             key: key.to_vec(),
             codec: KeyCodec::new(schema, key)?,
@@ -63,6 +66,16 @@ impl UpsertNormalize {
     pub fn filling(self, unchanged: Option<Unchanged>) -> Self {
         Self { unchanged, ..self }
     }
+
+    fn has_displaced_rows(&self, shard: &Shard) -> bool {
+        shard.table_records(self.displaced_rows) > 0
+    }
+}
+
+fn take(table: &mut PointTable, hash: u64, key: &[u8]) -> Option<Vec<u8>> {
+    let row = table.get(hash, key)?.to_vec();
+    table.remove(hash, key);
+    Some(row)
 }
 
 fn unknown_key(error: Diagnostic) -> Diagnostic {
@@ -78,26 +91,44 @@ impl Operator for UpsertNormalize {
 
     fn prepare(&mut self, _port: Port, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
-        Ok(cx.fetch(self.last_rows, 0, &self.keys.as_batch()))
+        let keys = self.keys.as_batch();
+        Ok(cx.fetch(self.last_rows, 0, &keys) && (!self.has_displaced_rows(cx.shard) || cx.fetch(self.displaced_rows, 0, &keys)))
     }
 
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
-        let table = cx.shard.point(self.last_rows, 0);
         // Prefetch the records in one batch. A key may occur twice, so each is looked up again when processed.
         self.found.clear();
-        table.find(&self.keys.as_batch(), &mut self.found);
+        cx.shard.point(self.last_rows, 0).find(&self.keys.as_batch(), &mut self.found);
         self.changes.clear();
         let marks = self.unchanged.as_ref().map(|unchanged| (unchanged, batch.rows.column(unchanged.column).as_binary_view()));
         let mut weights = Vec::with_capacity(2 * batch.num_rows());
+        let mut may_have_displaced = self.has_displaced_rows(cx.shard);
         for (at, row) in self.rows.iter().enumerate() {
             let (hash, key) = (self.keys.hashes[at], self.keys.key(at));
-            let (old, mut new) = (table.get(hash, key), (batch.weights.get(at) > 0).then_some(row));
+            let displacement = Displacement::of_weight(batch.weights.get(at));
+            let displaced = if may_have_displaced { take(cx.shard.point(self.displaced_rows, 0), hash, key) } else { None };
+            let mut new = match displacement {
+                Some(Displacement::Ends) => continue,
+                Some(Displacement::IsUndone) => displaced.as_deref(),
+                Some(Displacement::Begins) => {
+                    if let Some(previous) = cx.shard.point(self.last_rows, 0).get(hash, key).map(<[u8]>::to_vec) {
+                        cx.shard.point(self.displaced_rows, 0).put(hash, key, &previous);
+                        may_have_displaced = true;
+                    }
+                    Some(row)
+                }
+                None => (batch.weights.get(at) > 0).then_some(row),
+            };
+
+            let table = cx.shard.point(self.last_rows, 0);
+            let old = table.get(hash, key);
             if old.is_none() && batch.weights.get(at) == REFRESH_WEIGHT {
                 continue;
             }
-            let update = marks.filter(|(_, bitmaps)| new.is_some() && bitmaps.is_valid(at));
+            let is_own = new.is_some() && displacement != Some(Displacement::IsUndone);
+            let update = marks.filter(|(_, bitmaps)| is_own && bitmaps.is_valid(at));
             if let (None, Some(consistency)) = (old, self.unknown_deletes)
                 && (new.is_none() || update.is_some())
             {

@@ -1,6 +1,7 @@
 //! Operators that reconcile a changelog with what its source omits and what a keyed sink can express.
 
 mod deleted_keys;
+mod displacement;
 mod newest_record;
 mod restore_metadata;
 mod row_times;
@@ -9,6 +10,7 @@ mod upsert_materialize;
 mod upsert_order;
 
 pub use deleted_keys::{DELETE_BY_KEY, DeletedKeys};
+pub(crate) use displacement::Displacement;
 pub use restore_metadata::RestoreMetadata;
 pub use row_times::RowTimes;
 pub use unchanged::Unchanged;

@@ -6,6 +6,8 @@
 
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
 
+use super::Displacement;
+
 /// How many displaced rows a key remembers. A deferred constraint gives a key two rows, and a repeat of its changes a few more.
 const DISPLACED_MAX: usize = 4;
 
@@ -13,8 +15,8 @@ const DELETED: u8 = 1;
 const INHERITS_VALUES: u8 = 2;
 const IS_TRACED: u8 = 4;
 const DISPLACED_UNKNOWN: u8 = 8;
-const DISPLACED_EQUAL: u8 = 16;
-const AWAITS_DELETE: u8 = 32;
+/// Two bits of the flags have the [`PreviousRow`].
+const PREVIOUS_ROW_SHIFT: u8 = 4;
 
 /// One row of a record.
 #[derive(Clone, Copy)]
@@ -54,23 +56,30 @@ pub(super) struct NewestRecord {
     pub hash: Option<u32>,
     /// Of the row's image too.
     transaction: u32,
-    equal_row: EqualRow,
+    previous: PreviousRow,
     /// The rows that another one has replaced before their delete, the latest first. 0 stands for none.
     displaced: [u32; DISPLACED_MAX],
     /// One of them has no hash, as an earlier release has read it.
     displaced_unknown: bool,
 }
 
-/// Whether the key's row has displaced an equal one. Only their transactions tell that from a repeated change, and a deferred
-/// constraint has the earlier row deleted within the transaction of the later.
+/// The row that the key's row has displaced. A deferred constraint has one of the two deleted within the transaction of the later.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum EqualRow {
+enum PreviousRow {
     None,
-    AwaitsDelete,
-    Deleted,
+    /// Only their transactions tell an equal row from a repeated change.
+    Equal,
+    EqualAndDeleted,
+    /// It is the latest of the displaced rows, and `UpsertNormalize` keeps its values.
+    Kept,
+}
+
+impl PreviousRow {
+    const ALL: [Self; 4] = [Self::None, Self::Equal, Self::EqualAndDeleted, Self::Kept];
 }
 
 /// A row's delete comes from the partition of its insert. A delete with only its key may look like a row of another one.
+/// The mark of a mark is the hash again.
 fn mark(hash: u32, stamp: &RecordStamp) -> u32 {
     (hash ^ stamp.partition as u32).max(1)
 }
@@ -86,7 +95,7 @@ impl NewestRecord {
             is_traced: last.is_none() && !new.is_delete && new.image.is_some(),
             hash: new.hash(),
             transaction: new.transaction(),
-            equal_row: EqualRow::None,
+            previous: PreviousRow::None,
             displaced: [0; DISPLACED_MAX],
             displaced_unknown: false,
         };
@@ -100,9 +109,14 @@ impl NewestRecord {
                 next.displace(mark(hash, &last.stamp));
             }
             let is_other_transaction = last.transaction.min(next.transaction) != 0 && last.transaction != next.transaction;
-            if last.hash == next.hash && (is_other_transaction || last.equal_row != EqualRow::None) {
-                next.equal_row = EqualRow::AwaitsDelete;
-            }
+            let may_return = next.transaction != 0 && last.hash.is_some() && last.stamp.partition == new.stamp.partition;
+            next.previous = match last.previous {
+                _ if last.hash != next.hash && may_return => PreviousRow::Kept,
+                _ if last.hash != next.hash => PreviousRow::None,
+                PreviousRow::Equal | PreviousRow::EqualAndDeleted => PreviousRow::Equal,
+                _ if is_other_transaction => PreviousRow::Equal,
+                _ => PreviousRow::None,
+            };
         }
         if let Some(hash) = next.hash {
             next.forget(mark(hash, &new.stamp));
@@ -115,11 +129,45 @@ impl NewestRecord {
         new.is_delete && !self.is_deleted && self.hash.is_some() && self.hash == new.hash()
     }
 
+    fn is_deleted_within_transaction(&self, new: &Upsert) -> bool {
+        self.is_deleted_by(new) && self.transaction == new.transaction()
+    }
+
+    /// Whether the previous row must be kept, as it may return.
+    pub(super) fn keeps_previous(&self) -> bool {
+        self.previous == PreviousRow::Kept
+    }
+
+    /// Whether `new` repeats the insert of a row whose previous one is kept.
+    pub(super) fn is_displacement_repeated(&self, new: &Upsert) -> bool {
+        self.keeps_previous() && new.adds_row() && self.hash == new.hash() && self.transaction == new.transaction()
+    }
+
+    /// Applies `new` if it is the delete of one of two rows that are both stored.
+    pub(super) fn resolve(&mut self, new: &Upsert) -> Option<Displacement> {
+        if !self.keeps_previous() || !new.is_delete || new.stamp.partition != self.stamp.partition {
+            return None;
+        }
+        let previous = self.displaced[0];
+        let outcome = if self.is_deleted_within_transaction(new) {
+            self.forget(previous);
+            self.hash = Some(mark(previous, &self.stamp));
+            self.transaction = 0;
+            Displacement::IsUndone
+        } else if mark(new.hash()?, &new.stamp) == previous {
+            Displacement::Ends
+        } else {
+            return None;
+        };
+        self.previous = PreviousRow::None;
+        Some(outcome)
+    }
+
     /// Whether `new` is the delete of a displaced row, which must leave the current one. That row stays known, as its delete may
     /// be repeated.
     pub(super) fn absorbs(&mut self, new: &Upsert) -> bool {
-        if self.equal_row == EqualRow::AwaitsDelete && self.is_deleted_by(new) && self.transaction == new.transaction() {
-            self.equal_row = EqualRow::Deleted;
+        if self.previous == PreviousRow::Equal && self.is_deleted_within_transaction(new) {
+            self.previous = PreviousRow::EqualAndDeleted;
             return true;
         }
 
@@ -139,6 +187,9 @@ impl NewestRecord {
     }
 
     fn displace(&mut self, mark: u32) {
+        if self.keeps_previous() {
+            self.previous = PreviousRow::None;
+        }
         self.forget(mark);
         self.displaced.rotate_right(1);
         self.displaced[0] = mark;
@@ -164,8 +215,7 @@ impl NewestRecord {
             (self.inherits_values, INHERITS_VALUES),
             (self.is_traced, IS_TRACED),
             (self.displaced_unknown, DISPLACED_UNKNOWN),
-            (self.equal_row != EqualRow::None, DISPLACED_EQUAL),
-            (self.equal_row == EqualRow::AwaitsDelete, AWAITS_DELETE),
+            (true, (self.previous as u8) << PREVIOUS_ROW_SHIFT),
         ];
         bytes.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
     }
@@ -181,11 +231,7 @@ impl NewestRecord {
             is_traced: flags & IS_TRACED != 0,
             hash: hashes.next(),
             transaction: hashes.next().unwrap_or(0),
-            equal_row: match flags & (DISPLACED_EQUAL | AWAITS_DELETE) {
-                0 => EqualRow::None,
-                DISPLACED_EQUAL => EqualRow::Deleted,
-                _ => EqualRow::AwaitsDelete,
-            },
+            previous: *PreviousRow::ALL.get(usize::from(flags >> PREVIOUS_ROW_SHIFT))?,
             displaced: std::array::from_fn(|_| hashes.next().unwrap_or(0)),
             displaced_unknown: flags & DISPLACED_UNKNOWN != 0,
         })

@@ -9,6 +9,7 @@ use arrow::datatypes::SchemaRef;
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
 use tiderace_storage::{RecordRef, TableId};
 
+use super::Displacement;
 use super::newest_record::{NewestRecord, Upsert};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
@@ -124,6 +125,8 @@ pub struct UpsertOrder {
     keys: Keys,
     found: Vec<Option<RecordRef>>,
     passed: Vec<u32>,
+    /// By their place in `passed`.
+    displacements: Vec<(usize, Displacement)>,
     stored: Vec<u8>,
     due: Due,
 }
@@ -142,6 +145,7 @@ impl UpsertOrder {
             keys: Keys::default(),
             found: Vec::new(),
             passed: Vec::new(),
+            displacements: Vec::new(),
             stored: Vec::new(),
             due: Due::default(),
         })
@@ -177,6 +181,7 @@ impl Operator for UpsertOrder {
         self.found.clear();
         cx.shard.point(self.newest, 0).find(&self.keys.as_batch(), &mut self.found);
         self.passed.clear();
+        self.displacements.clear();
         for at in 0..batch.num_rows() {
             let hash = self.keys.hashes[at];
             let key = self.keys.key(at);
@@ -186,6 +191,17 @@ impl Operator for UpsertOrder {
             let table = cx.shard.point(self.newest, 0);
             let mut last = table.get(hash, key).and_then(NewestRecord::decode);
             if let Some(last) = &mut last {
+                if last.is_displacement_repeated(&new) {
+                    continue;
+                }
+                if let Some(displacement) = last.resolve(&new) {
+                    self.displacements.push((self.passed.len(), displacement));
+                    self.passed.push(at as u32);
+                    last.encode(&mut self.stored);
+                    table.put(hash, key, &self.stored);
+                    continue;
+                }
+
                 let is_deleted = |row: Option<u32>, stamp: &RecordStamp| upserts.deletes_later(at, row, stamp);
                 let has_moved = last.stamp.partition != new.stamp.partition;
                 if last.absorbs(&new) || has_moved && !self.plan.replaces(&new, last, is_deleted)? {
@@ -196,8 +212,12 @@ impl Operator for UpsertOrder {
                 }
             }
 
+            let next = NewestRecord::after(last.as_ref(), &new);
+            if next.keeps_previous() {
+                self.displacements.push((self.passed.len(), Displacement::Begins));
+            }
             self.passed.push(at as u32);
-            NewestRecord::after(last.as_ref(), &new).encode(&mut self.stored);
+            next.encode(&mut self.stored);
             table.put(hash, key, &self.stored);
             if let Some(last) = last.filter(|last| last.is_deleted) {
                 self.deleted.cancel(cx.shard, last.stamp.read_s.into(), hash, key);
@@ -209,6 +229,13 @@ impl Operator for UpsertOrder {
         if self.passed.len() < batch.num_rows() {
             let rows = take_record_batch(&batch.rows, &UInt32Array::from(self.passed.clone())).map_err(Diagnostic::internal)?;
             batch = DeltaBatch::new(rows, batch.weights.take(&self.passed));
+        }
+        if !self.displacements.is_empty() {
+            let mut weights = Vec::from_iter((0..batch.num_rows()).map(|at| batch.weights.get(at)));
+            for (at, displacement) in &self.displacements {
+                weights[*at] = displacement.weight();
+            }
+            batch.weights = Weights::from_vec(weights);
         }
         out.emit(PORT_MAIN, batch);
         Ok(())

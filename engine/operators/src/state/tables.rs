@@ -139,10 +139,21 @@ impl Tables {
     /// Like [`shared`](Self::shared), for a table that is [optional](TableSpec::is_optional).
     pub(crate) fn optional(&mut self, role: &str, layout: u16) -> TableId {
         let table = self.shared(role, layout);
+        self.make_last_optional();
+        table
+    }
+
+    /// Like [`point`](Self::point) with values of any length, for a table that is [optional](TableSpec::is_optional).
+    pub(crate) fn optional_point(&mut self, role: &str, layout: u16) -> TableId {
+        let table = self.point(role, layout, 0);
+        self.make_last_optional();
+        table
+    }
+
+    fn make_last_optional(&mut self) {
         if let Some(spec) = self.specs.last_mut() {
             spec.is_optional = true;
         }
-        table
     }
 
     /// Declares a timer table.

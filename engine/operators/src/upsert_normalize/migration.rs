@@ -43,12 +43,16 @@ impl StoredState for UpsertNormalize {
     fn convert(&mut self, old: &mut dyn Operator, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
         let old = downcast_mut::<Self>(old)?;
         let reshape = accepted(self.reshape(old, edit))?;
-        scan_point(from.shard, old.last_rows, |_, records| {
-            reshape.rewrite(records.values.iter(), &mut self.rows)?;
-            let table = to.shard.point(self.last_rows, 0);
-            records.iter().zip(self.rows.iter()).for_each(|((hash, key, _), row)| _ = table.put(hash, key, row));
-            make_room(to.shard)
-        })
+        let displaced = old.has_displaced_rows(from.shard).then_some((old.displaced_rows, self.displaced_rows));
+        for (old_table, new_table) in [(old.last_rows, self.last_rows)].into_iter().chain(displaced) {
+            scan_point(from.shard, old_table, |_, records| {
+                reshape.rewrite(records.values.iter(), &mut self.rows)?;
+                let table = to.shard.point(new_table, 0);
+                records.iter().zip(self.rows.iter()).for_each(|((hash, key, _), row)| _ = table.put(hash, key, row));
+                make_room(to.shard)
+            })?;
+        }
+        Ok(())
     }
 
     fn has_snapshot(&self) -> bool {

@@ -27,6 +27,13 @@ fn update(old: Value, new: Value) -> Value {
     json!({ "op": "u", "before": old, "after": new })
 }
 
+fn of(transaction: i32, mut changes: Vec<Value>) -> Vec<Value> {
+    for change in &mut changes {
+        change["source"] = json!({ "txId": transaction });
+    }
+    changes
+}
+
 fn send(topic: &str, records: &[Value]) {
     SHARED.send(topic, records.iter().map(|record| (0, "k", record.to_string())));
 }
@@ -63,12 +70,6 @@ fn a_delete_leaves_the_row_that_has_replaced_its_own() {
 
 #[test]
 fn transactions_tell_an_equal_row_from_a_repeated_insert() {
-    let of = |transaction: i32, mut changes: Vec<Value>| {
-        for change in &mut changes {
-            change["source"] = json!({ "txId": transaction });
-        }
-        changes
-    };
     let shift = || of(2, vec![delete(seat(1, "a")), insert(seat(2, "a")), delete(seat(2, "a")), insert(seat(3, "a"))]);
     let cases = [
         (shift(), "2 50"),
@@ -87,6 +88,30 @@ fn transactions_tell_an_equal_row_from_a_repeated_insert() {
 }
 
 #[test]
+fn a_displaced_row_returns_if_the_new_one_leaves_within_its_transaction() {
+    let cheap = |id: i32| json!({ "id": id, "price": 1, "owner": "c" });
+    let pass = || of(2, vec![insert(cheap(2)), delete(cheap(2)), insert(cheap(5))]);
+    let cases = [
+        (pass(), "3 35"),
+        ([pass(), pass()].concat(), "3 35"),
+        ([pass()[..1].to_vec(), pass()].concat(), "3 35"),
+        ([pass(), of(3, vec![delete(seat(2, "b"))])].concat(), "2 15"),
+        (of(2, vec![insert(cheap(2)), delete(seat(2, "b")), delete(cheap(2))]), "1 10"),
+        (of(2, vec![insert(cheap(2)), delete(cheap(2)), delete(seat(2, "b"))]), "1 10"),
+        (of(2, vec![insert(cheap(2)), update(cheap(2), seat(2, "c")), delete(seat(2, "c"))]), "2 30"),
+        ([of(2, shift()), of(2, shift())].concat(), "2 50"),
+        // The table was truncated, which Debezium leaves out.
+        ([of(2, vec![insert(cheap(2))]), of(3, vec![delete(cheap(2))])].concat(), "1 10"),
+    ];
+    for (at, (changes, expected)) in cases.into_iter().enumerate() {
+        let topic = format!("displaced-returns-{at}");
+        SHARED.topic(&topic, 1);
+        send(&topic, &[of(1, vec![insert(seat(1, "a")), insert(seat(2, "b"))]), changes.clone()].concat());
+        assert_eq!(select(&SHARED.table(SEATS, &topic, &[DEBEZIUM, BOUNDED]), TOTALS, 1), [expected], "{changes:?}");
+    }
+}
+
+#[test]
 fn a_displaced_row_is_remembered_through_a_rescale() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "displaced-rescale";
@@ -96,8 +121,10 @@ fn a_displaced_row_is_remembered_through_a_rescale() {
         (vec![insert(seat(1, "a")), insert(seat(2, "b"))], "2 30"),
         (shift()[..2].to_vec(), "1 20"),
         (shift()[2..].to_vec(), "2 50"),
+        (of(7, (2..=3).map(|id| insert(json!({ "id": id, "price": 1 }))).collect()), "2 5"),
+        (of(7, (2..=3).map(|id| delete(json!({ "id": id, "price": 1 }))).collect()), "2 50"),
     ];
-    for (cores, (changes, expected)) in (1..).zip(rounds) {
+    for (cores, (changes, expected)) in [1, 2, 3, 1, 3].into_iter().zip(rounds) {
         send(topic, &changes);
         let pipeline = kept(&sql, directory.path()).cores(cores).start().unwrap();
         until(|| status(&pipeline, "t").behind == Some(0) && view(&pipeline) == [expected]);
