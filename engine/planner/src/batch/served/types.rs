@@ -120,7 +120,7 @@ fn correct(mut expr: Expr, schema: &DFSchema, is_numeric: &dyn Fn(&Expr) -> bool
                 true
             }
             ("date_trunc", [_, day, ..]) if type_of(day) == DataType::Date32 => convert(day, timestamp_ltz()),
-            (name, values) if OF_ALL.contains(&name) || name == "nullif" => type_literals(values.iter_mut().collect(), schema),
+            (name, values) if OF_ALL.contains(&name) => type_literals(values.iter_mut().collect(), schema),
             _ => false,
         },
         Expr::AggregateFunction(call) if call.func.name() == "avg" => leave_room_for_fraction(&mut call.params.args, schema),
