@@ -58,7 +58,7 @@ impl RecordStamp {
 pub struct RowImage {
     /// The same for a new row and for the old row of its next change.
     pub hash: u32,
-    /// A hash of the ID of the change's transaction; 0 if the record has none.
+    /// The number of the change's transaction, which wraps around; 0 if the record has none.
     pub transaction: u32,
     /// No delete will come for the key's previous row, as with a snapshot, or an update without its old row.
     pub overwrites: bool,
@@ -74,10 +74,10 @@ impl RowImage {
         Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, transaction: 0, overwrites: false }
     }
 
-    /// The image in the transaction with this ID, in any encoding.
+    /// The image in the transaction with this number.
     #[must_use]
-    pub fn in_transaction(self, id: Option<&[u8]>) -> Self {
-        Self { transaction: id.map_or(0, |id| Self::of(id).hash), ..self }
+    pub fn in_transaction(self, number: Option<i64>) -> Self {
+        Self { transaction: number.unwrap_or(0) as u32, ..self }
     }
 
     /// Its form in a column.

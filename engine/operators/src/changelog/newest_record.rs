@@ -108,13 +108,15 @@ impl NewestRecord {
             if let Some(hash) = last.hash.filter(|hash| Some(*hash) != next.hash) {
                 next.displace(mark(hash, &last.stamp));
             }
-            let is_other_transaction = last.transaction.min(next.transaction) != 0 && last.transaction != next.transaction;
+            // A repeat is of the same transaction or an earlier one.
+            let are_known = last.transaction != 0 && next.transaction != 0;
+            let is_later = are_known && next.transaction.wrapping_sub(last.transaction).cast_signed() > 0;
             let may_return = next.transaction != 0 && last.hash.is_some() && last.stamp.partition == new.stamp.partition;
             next.previous = match last.previous {
                 _ if last.hash != next.hash && may_return => PreviousRow::Kept,
                 _ if last.hash != next.hash => PreviousRow::None,
-                PreviousRow::Equal | PreviousRow::EqualAndDeleted => PreviousRow::Equal,
-                _ if is_other_transaction => PreviousRow::Equal,
+                _ if is_later => PreviousRow::Equal,
+                PreviousRow::Equal | PreviousRow::EqualAndDeleted if last.transaction == next.transaction => PreviousRow::Equal,
                 _ => PreviousRow::None,
             };
         }
@@ -150,9 +152,9 @@ impl NewestRecord {
         }
         let previous = self.displaced[0];
         let outcome = if self.is_deleted_within_transaction(new) {
-            self.forget(previous);
+            // The two change places, as this delete may be repeated.
+            self.displaced[0] = mark(new.hash()?, &new.stamp);
             self.hash = Some(mark(previous, &self.stamp));
-            self.transaction = 0;
             Displacement::IsUndone
         } else if mark(new.hash()?, &new.stamp) == previous {
             Displacement::Ends

@@ -390,7 +390,7 @@ impl LineDecoder for DebeziumLines {
     fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
         let envelope = self.envelope(text)?;
         let source = envelope.source.and_then(|source| members(source, ["txId"], &mut self.scratch).ok());
-        let transaction = source.and_then(|[id]| id).map(str::as_bytes);
+        let transaction = source.and_then(|[id]| id?.parse().ok());
 
         let old_row = envelope.before.filter(|_| matches!(envelope.op, Some("\"u\"" | "\"d\"")));
         if let Some(old_row) = old_row {

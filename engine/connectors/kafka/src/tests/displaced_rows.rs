@@ -71,9 +71,11 @@ fn a_delete_leaves_the_row_that_has_replaced_its_own() {
 #[test]
 fn transactions_tell_an_equal_row_from_a_repeated_insert() {
     let shift = || of(2, vec![delete(seat(1, "a")), insert(seat(2, "a")), delete(seat(2, "a")), insert(seat(3, "a"))]);
+    let brief = |transaction: i32| of(transaction, vec![insert(seat(3, "a")), delete(seat(3, "a"))]);
     let cases = [
         (shift(), "2 50"),
         ([shift(), shift()].concat(), "2 50"),
+        ([brief(2), brief(3)[..1].to_vec(), brief(2), brief(3)].concat(), "2 30"),
         ([shift(), of(2, vec![delete(seat(2, "a"))])].concat(), "1 30"),
         (of(1, vec![insert(seat(2, "a")), delete(seat(2, "a"))]), "1 10"),
         // The table was truncated, which Debezium leaves out.
@@ -95,6 +97,7 @@ fn a_displaced_row_returns_if_the_new_one_leaves_within_its_transaction() {
         (pass(), "3 35"),
         ([pass(), pass()].concat(), "3 35"),
         ([pass()[..1].to_vec(), pass()].concat(), "3 35"),
+        ([pass(), pass()[1..].to_vec()].concat(), "3 35"),
         ([pass(), of(3, vec![delete(seat(2, "b"))])].concat(), "2 15"),
         (of(2, vec![insert(cheap(2)), delete(seat(2, "b")), delete(cheap(2))]), "1 10"),
         (of(2, vec![insert(cheap(2)), delete(cheap(2)), delete(seat(2, "b"))]), "1 10"),
