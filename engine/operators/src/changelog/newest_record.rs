@@ -4,6 +4,8 @@
 //! stamp (28 bytes) [hash of the row (4) its transaction (4) [mark of a displaced row (4)]…] flags (1)
 //! ```
 
+use std::cmp::Ordering;
+
 use tiderace_base::record_stamp::{RecordStamp, RowImage};
 
 use super::Displacement;
@@ -108,22 +110,27 @@ impl NewestRecord {
             if let Some(hash) = last.hash.filter(|hash| Some(*hash) != next.hash) {
                 next.displace(mark(hash, &last.stamp));
             }
-            // A repeat is of the same transaction or an earlier one.
-            let are_known = last.transaction != 0 && next.transaction != 0;
-            let is_later = are_known && next.transaction.wrapping_sub(last.transaction).cast_signed() > 0;
-            let may_return = next.transaction != 0 && last.hash.is_some() && last.stamp.partition == new.stamp.partition;
-            next.previous = match last.previous {
-                _ if last.hash != next.hash && may_return => PreviousRow::Kept,
-                _ if last.hash != next.hash => PreviousRow::None,
-                _ if is_later => PreviousRow::Equal,
-                PreviousRow::Equal | PreviousRow::EqualAndDeleted if last.transaction == next.transaction => PreviousRow::Equal,
-                _ => PreviousRow::None,
-            };
+            next.previous = last.as_previous_of(new);
         }
         if let Some(hash) = next.hash {
             next.forget(mark(hash, &new.stamp));
         }
         next
+    }
+
+    /// What the key's row becomes when `new` is inserted over it. An insert of an earlier transaction is a repeat.
+    fn as_previous_of(&self, new: &Upsert) -> PreviousRow {
+        if self.transaction == 0 || new.transaction() == 0 || self.stamp.partition != new.stamp.partition {
+            return PreviousRow::None;
+        }
+        let order = new.transaction().wrapping_sub(self.transaction).cast_signed().cmp(&0);
+        let had_equal = matches!(self.previous, PreviousRow::Equal | PreviousRow::EqualAndDeleted);
+        match order {
+            Ordering::Less => PreviousRow::None,
+            _ if self.hash != new.hash() => PreviousRow::Kept,
+            Ordering::Equal if !had_equal => PreviousRow::None,
+            Ordering::Equal | Ordering::Greater => PreviousRow::Equal,
+        }
     }
 
     /// Whether `new` is the delete of the key's current row, with all its values.

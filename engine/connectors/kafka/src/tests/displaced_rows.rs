@@ -34,6 +34,11 @@ fn of(transaction: i32, mut changes: Vec<Value>) -> Vec<Value> {
     changes
 }
 
+/// A transaction that inserts a row and deletes it again.
+fn brief(transaction: i32, row: Value) -> Vec<Value> {
+    of(transaction, vec![insert(row.clone()), delete(row)])
+}
+
 fn send(topic: &str, records: &[Value]) {
     SHARED.send(topic, records.iter().map(|record| (0, "k", record.to_string())));
 }
@@ -71,7 +76,7 @@ fn a_delete_leaves_the_row_that_has_replaced_its_own() {
 #[test]
 fn transactions_tell_an_equal_row_from_a_repeated_insert() {
     let shift = || of(2, vec![delete(seat(1, "a")), insert(seat(2, "a")), delete(seat(2, "a")), insert(seat(3, "a"))]);
-    let brief = |transaction: i32| of(transaction, vec![insert(seat(3, "a")), delete(seat(3, "a"))]);
+    let brief = |transaction: i32| brief(transaction, seat(3, "a"));
     let cases = [
         (shift(), "2 50"),
         ([shift(), shift()].concat(), "2 50"),
@@ -98,6 +103,8 @@ fn a_displaced_row_returns_if_the_new_one_leaves_within_its_transaction() {
         ([pass(), pass()].concat(), "3 35"),
         ([pass()[..1].to_vec(), pass()].concat(), "3 35"),
         ([pass(), pass()[1..].to_vec()].concat(), "3 35"),
+        // A repeat begins with a row that is long gone.
+        ([brief(2, cheap(3)), brief(3, seat(3, "a"))[..1].to_vec(), brief(2, cheap(3)), brief(3, seat(3, "a"))].concat(), "2 30"),
         ([pass(), of(3, vec![delete(seat(2, "b"))])].concat(), "2 15"),
         (of(2, vec![insert(cheap(2)), delete(seat(2, "b")), delete(cheap(2))]), "1 10"),
         (of(2, vec![insert(cheap(2)), delete(cheap(2)), delete(seat(2, "b"))]), "1 10"),
