@@ -128,9 +128,9 @@ fn a_displaced_row_is_remembered_through_a_rescale() {
     SHARED.topic(topic, 1);
     let sql = SHARED.table(SEATS, topic, &[DEBEZIUM]) + &format!("CREATE MATERIALIZED VIEW v AS {TOTALS};");
     let rounds = [
-        (vec![insert(seat(1, "a")), insert(seat(2, "b"))], "2 30"),
-        (shift()[..2].to_vec(), "1 20"),
-        (shift()[2..].to_vec(), "2 50"),
+        (of(1, vec![insert(seat(1, "a")), insert(seat(2, "b"))]), "2 30"),
+        (of(2, shift()[..2].to_vec()), "1 20"),
+        (of(2, shift()[2..].to_vec()), "2 50"),
         (of(7, (2..=3).map(|id| insert(json!({ "id": id, "price": 1 }))).collect()), "2 5"),
         (of(7, (2..=3).map(|id| delete(json!({ "id": id, "price": 1 }))).collect()), "2 50"),
     ];
