@@ -35,6 +35,9 @@ mod state_status;
 mod status;
 mod streaming_job;
 mod streaming_snapshot;
+// Shared by the operator and `tiderace check`; not a supported API.
+#[doc(hidden)]
+pub mod validation;
 mod workers_status;
 // Shared with `tiderace test`; not a supported API.
 #[doc(hidden)]

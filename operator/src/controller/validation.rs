@@ -1,180 +1,38 @@
 //! Rejects manifests that pass the schema but that no worker can run, before anything is started.
 
-use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
-use serde_json::{Value, json};
-use tiderace_crds::admin::v1::RestoreMode;
-use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
-use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, UpgradeMode};
+use tiderace_crds::v1alpha1::StreamingJobSpec;
 
-/// The minimum memory of a worker's container. The process itself takes about half of it before the first row.
-const MEMORY_BYTES_MIN: u64 = 128 << 20;
+use crate::snapshots::check_schedule;
 
-/// Why `spec` can't run, and what to change; `None` if it is valid.
+/// Why `spec` can't run, and what to change; `None` if it is valid. `tiderace check` applies the same rules, except the schedule's.
 pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {
-    if let Some(why) = invalid_autoscale(spec).or_else(|| invalid_size(spec, "spec.replicas", spec.replicas)) {
-        return Some(why);
-    }
-    if let Some(why) = invalid_state(spec).or_else(|| invalid_serving(spec)) {
-        return Some(why);
-    }
-    let memory = spec.resources.as_ref().and_then(|resources| resources.memory.as_ref());
-    memory.filter(|memory| memory.bytes() < MEMORY_BYTES_MIN).map(|memory| {
-        format!(
-            "spec.resources.memory is {memory}: a worker needs at least {}Mi; a number without a unit means bytes",
-            MEMORY_BYTES_MIN >> 20
-        )
-    })
+    tiderace_crds::validation::invalid(spec).or_else(|| invalid_schedule(spec))
 }
 
-fn invalid_serving(spec: &StreamingJobSpec) -> Option<String> {
-    let peers = &spec.serving.as_ref()?.allow_from;
-    if !peers.is_empty() && spec.network_policy.as_ref().is_some_and(|policy| policy.mode == NetworkPolicyMode::Disabled) {
-        return Some(
-            "spec.serving.allowFrom has no effect while spec.networkPolicy.mode is Disabled: remove one of them".to_owned(),
-        );
-    }
-    // Parsing drops a misspelled field, and a selector without fields would match every pod.
-    let is_peer = |peer: &Value| {
-        let parsed = serde_json::from_value::<NetworkPolicyPeer>(peer.clone());
-        parsed.is_ok_and(|parsed| parsed != NetworkPolicyPeer::default() && json!(parsed) == *peer)
-    };
-    let at = peers.iter().position(|peer| !is_peer(peer))?;
-    Some(format!(
-        "spec.serving.allowFrom[{at}] must be a NetworkPolicy peer, such as {{podSelector: {{matchLabels: {{app: grafana}}}}}}"
-    ))
-}
-
-fn invalid_state(spec: &StreamingJobSpec) -> Option<String> {
-    let mode = spec.upgrade.as_ref().and_then(|upgrade| upgrade.mode).filter(|mode| *mode != UpgradeMode::Stateless);
-    let needs_state = (mode.map(|mode| format!("spec.upgrade.mode {mode:?}")))
-        .or_else(|| spec.restore_from.as_ref().map(|_| "spec.restoreFrom".to_owned()))
-        .or_else(|| spec.snapshots.as_ref().map(|_| "spec.snapshots".to_owned()));
-    if let Some(field) = needs_state.as_ref().filter(|_| !spec.allows_checkpoints()) {
-        return Some(format!("{field} needs checkpoints: remove it, or remove spec.storage.checkpoints"));
-    }
-    if let Some(field) = needs_state.filter(|_| !spec.has_durable_storage()) {
-        return Some(format!(
-            "{field} needs checkpoints that outlive a pod: set spec.storage, or checkpoint.directory to a bucket's URI"
-        ));
-    }
-    let is_in_bucket = |uri: &str| tiderace_crds::bucket_of(uri).is_some_and(|bucket| !bucket.is_empty());
-    if let Some(from) = &spec.restore_from {
-        let is_name = |name: &str| {
-            name.starts_with(char::is_alphanumeric) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(&b))
-        };
-        if from.uri.as_deref().is_some_and(|uri| !is_in_bucket(uri) && !from.pin().is_some_and(is_name)) {
-            return Some("spec.restoreFrom.uri must be s3://BUCKET/PATH, gs://…, abfss://… or pin:NAME".to_owned());
-        }
-        if from.newest_in.as_deref().is_some_and(|uri| !is_in_bucket(uri)) {
-            return Some("spec.restoreFrom.newestIn must be s3://BUCKET/PATH, gs://… or abfss://…".to_owned());
-        }
-        if from.job.is_some() && from.newest_in.is_none() {
-            return Some("spec.restoreFrom.job applies only to newestIn: remove it".to_owned());
-        }
-        if from.allow_stale_rows == Some(true) && from.mode != Some(RestoreMode::Rewind) {
-            return Some("spec.restoreFrom.allowStaleRows applies only to the mode Rewind: set that, or remove it".to_owned());
-        }
-        if [&from.snapshot, &from.namespace].into_iter().flatten().any(|name| !is_name(name)) {
-            return Some("spec.restoreFrom.snapshot and namespace must be names of Kubernetes objects".to_owned());
-        }
-        if from.namespace.is_some() && from.snapshot.is_none() {
-            return Some("spec.restoreFrom.namespace applies only to a snapshot: remove it".to_owned());
-        }
-    }
-    let snapshots = spec.snapshots.as_ref()?;
-    match &snapshots.uri {
-        Some(uri) if !is_in_bucket(uri) => {
-            return Some("spec.snapshots.uri must be s3://BUCKET/PATH, gs://… or abfss://…".to_owned());
-        }
-        Some(_) if snapshots.storage_class_name.is_some() => {
-            return Some("spec.snapshots.storageClassName has no effect on snapshots in a bucket: remove it".to_owned());
-        }
-        _ => {}
-    }
-    crate::snapshots::check_schedule(snapshots.schedule.as_ref()?).err().map(|why| format!("spec.snapshots.schedule: {why}"))
-}
-
-fn invalid_autoscale(spec: &StreamingJobSpec) -> Option<String> {
-    let autoscale = spec.autoscale.as_ref()?;
-    let (least, most) = (autoscale.min_replicas.unwrap_or(1), autoscale.max_replicas);
-    if least > most {
-        return Some(format!("spec.autoscale.minReplicas is {least}, more than maxReplicas ({most})"));
-    }
-    invalid_size(spec, "spec.autoscale.maxReplicas", most)
-}
-
-fn invalid_size(spec: &StreamingJobSpec, field: &str, replicas: u32) -> Option<String> {
-    let cpu = crate::controller::render::names::cores(spec);
-    let cores = cpu.saturating_mul(replicas as usize);
-    let why = if replicas <= 1 {
-        return None;
-    } else if replicas > WORKERS_MAX {
-        format!("a job can have at most {WORKERS_MAX} workers")
-    } else if spec.storage.is_none() {
-        "several workers need spec.storage for their checkpoints".to_owned()
-    } else if !spec.allows_checkpoints() {
-        "several workers need checkpoints, and spec.storage.checkpoints is false".to_owned()
-    } else if cores > CORES_MAX as usize {
-        format!("with resources.cpu {cpu} that is {cores} cores, and a job can have at most {CORES_MAX}")
-    } else if cores > spec.max_parallelism as usize {
-        format!("with resources.cpu {cpu} that is {cores} cores, more than maxParallelism ({})", spec.max_parallelism)
-    } else {
-        return None;
-    };
-    Some(format!("{field} is {replicas}: {why}"))
+fn invalid_schedule(spec: &StreamingJobSpec) -> Option<String> {
+    let schedule = spec.snapshots.as_ref()?.schedule.as_ref()?;
+    let why = check_schedule(schedule).err()?;
+    Some(format!("spec.snapshots.schedule: {why}"))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn what_no_worker_can_run_is_told_with_the_field() {
-        let error = |more: serde_json::Value| {
-            let mut spec = json!({"sql": {"inline": "SELECT 1"}});
-            spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    fn the_schedule_is_checked_besides_the_shared_rules() {
+        let error = |schedule: &str, replicas: u32| {
+            let spec = json!({
+                "sql": {"inline": "SELECT 1"}, "replicas": replicas, "storage": {"size": "1Gi"}, "snapshots": {"schedule": schedule},
+            });
             invalid(&serde_json::from_value(spec).unwrap())
         };
-        assert_eq!(error(json!({})), None);
-        assert_eq!(error(json!({"resources": {"memory": "128Mi"}})), None);
-        assert_eq!(error(json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 8}})), None);
-        for uri in ["s3://a/b", "gs://a/b", "abfss://c@a.dfs.core.windows.net/b"] {
-            let config = json!({"checkpoint.directory": uri});
-            assert_eq!(error(json!({"upgrade": {"mode": "LastState"}, "config": config})), None);
-            assert_eq!(error(json!({"config": config, "restoreFrom": {"uri": uri}, "snapshots": {"uri": uri}})), None);
-        }
-        for (more, field) in [
-            (json!({"replicas": 2}), "spec.replicas is 2: several workers need spec.storage"),
-            (json!({"replicas": 33, "storage": {"size": "1Gi"}}), "at most 32 workers"),
-            (json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 9}, "maxParallelism": 512}), "at most 256"),
-            (
-                json!({"replicas": 3, "storage": {"size": "1Gi"}, "resources": {"cpu": 3}, "maxParallelism": 8}),
-                "9 cores, more than",
-            ),
-            (json!({"autoscale": {"maxReplicas": 2}}), "spec.autoscale.maxReplicas is 2: several workers need spec.storage"),
-            (json!({"autoscale": {"minReplicas": 3, "maxReplicas": 2}}), "minReplicas is 3, more than maxReplicas (2)"),
-            (json!({"autoscale": {"maxReplicas": 9}, "storage": {"size": "1Gi"}, "maxParallelism": 8}), "9 cores, more than"),
-            (json!({"upgrade": {"mode": "Savepoint"}}), "spec.upgrade.mode Savepoint needs checkpoints"),
-            (json!({"replicas": 2, "storage": {"size": "1Gi", "checkpoints": false}}), "spec.storage.checkpoints is false"),
-            (json!({"snapshots": {}, "storage": {"size": "1Gi", "checkpoints": false}}), "remove spec.storage.checkpoints"),
-            (json!({"restoreFrom": {"snapshot": "a"}}), "spec.restoreFrom needs checkpoints"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "https://a/b"}}), "spec.restoreFrom.uri must be"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "pin:../a"}}), "spec.restoreFrom.uri must be"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"snapshot": "a/b"}}), "names of Kubernetes objects"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "namespace": "c"}}), "only to a snapshot"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"newestIn": "/backups"}}), "newestIn must be"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "job": "c"}}), "only to newestIn"),
-            (json!({"storage": {"size": "1Gi"}, "restoreFrom": {"uri": "s3://a/b", "allowStaleRows": true}}), "the mode Rewind"),
-            (json!({"storage": {"size": "1Gi"}, "snapshots": {"uri": "/backups"}}), "spec.snapshots.uri must be"),
-            (json!({"storage": {"size": "1Gi"}, "snapshots": {"schedule": "often"}}), "spec.snapshots.schedule: "),
-            (json!({"serving": {"allowFrom": [{"podSelector": {}}, {"podSelector": {"app": "a"}}]}}), "allowFrom[1] must be"),
-            (json!({"serving": {"allowFrom": [{"podSelector": {}}]}, "networkPolicy": {"mode": "Disabled"}}), "has no effect"),
-            (json!({"resources": {"memory": "1"}}), "spec.resources.memory is 1:"),
-            (json!({"resources": {"memory": 8}}), "spec.resources.memory is 8:"),
-            (json!({"resources": {"memory": "127Mi"}}), "at least 128Mi"),
-        ] {
-            assert!(error(more.clone()).unwrap().contains(field), "{more}");
-        }
+
+        assert_eq!(error("0 3 * * *", 1), None);
+        assert!(error("often", 1).unwrap().starts_with("spec.snapshots.schedule: "));
+        assert!(error("0 3 * * *", 33).unwrap().contains("at most 32 workers"));
     }
 }

@@ -147,7 +147,8 @@ impl Console {
                 let of_storage = Vec::from_iter(
                     checkpoints::changed_meaning(&plan, &file).into_iter().chain(checkpoints::too_many_copies(&file)),
                 );
-                let notes = [plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
+                let of_operator = Vec::from_iter(plan_check::refused_by_operator(&file));
+                let notes = [of_operator, plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
                 plan_check::notes(&notes, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");

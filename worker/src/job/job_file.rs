@@ -5,8 +5,8 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
-use tiderace_crds::include;
 use tiderace_crds::v1alpha1::{ConfigMapKey, Cores, Manifest, MemorySize, ServingSpec};
+use tiderace_crds::{include, validation};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
@@ -63,6 +63,8 @@ pub struct JobFile {
     pub(crate) folders: Option<PodFolders>,
     /// The manifest's `serving`.
     pub(crate) serving: Option<ServingSpec>,
+    /// Why the operator would refuse the manifest.
+    pub(crate) operator_refusal: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -126,6 +128,7 @@ impl JobFile {
             chooses_checkpoints: false,
             folders: None,
             serving: None,
+            operator_refusal: None,
         }
     }
 
@@ -190,10 +193,12 @@ impl JobFile {
         let (folders, allows_checkpoints) = (Some(PodFolders::of(&spec)), spec.allows_checkpoints());
         let chooses_checkpoints = spec.storage.as_ref().is_some_and(|storage| storage.checkpoints.is_some());
         let copies = spec.copies() as usize;
+        let operator_refusal = validation::invalid(&spec);
         let resources = spec.resources.unwrap_or_default();
         Ok(Self {
             folders,
             serving: spec.serving,
+            operator_refusal,
             name: manifest.job.metadata.name.unwrap_or_default(),
             lines,
             included,

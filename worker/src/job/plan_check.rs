@@ -79,7 +79,8 @@ fn check_file(
     check_deployable(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
     let of_storage = of_checkpoints.into_iter().chain(checkpoints::too_many_copies(file));
-    let warnings: Vec<_> = of_storage.chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
+    let of_manifest = refused_by_operator(file).into_iter().chain(of_storage);
+    let warnings: Vec<_> = of_manifest.chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
     let mut reply = PlanCheckReply::new(true, env!("CARGO_PKG_VERSION"));
     reply.plan_hash = Some(plan_hash(&plan, file));
     reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
@@ -100,6 +101,12 @@ pub(crate) fn check_deployable(plan: &JobPlan, file: &JobFile, given: &Given) ->
     let Some(directory) = directory else { return Ok(()) };
     let checked = checkpoints::obstacle(plan).map_or_else(|| remote::check_sinks(&plan.graph, &directory), Err);
     checked.map_err(|error| given.secrets.redact_diagnostic(error))
+}
+
+/// The warning for a manifest that the operator would refuse. It is not an error, because `tiderace run` can run such a job.
+pub(crate) fn refused_by_operator(file: &JobFile) -> Option<Diagnostic> {
+    let why = file.operator_refusal.as_ref()?;
+    Some(Diagnostic::new(Code::InvalidManifest, format!("the operator would refuse this manifest: {why}")))
 }
 
 /// The warning for a job whose state doesn't outlive its pod, although it has a volume or checkpoints.

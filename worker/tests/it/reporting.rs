@@ -77,6 +77,35 @@ fn the_first_example_has_no_notes() {
 }
 
 #[test]
+fn check_warns_of_a_manifest_that_the_operator_would_refuse() {
+    let manifest = |field: &str| {
+        format!(
+            "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {{name: a}}\nspec:\n  sql: {{inline: SELECT 1}}\n  {field}\n"
+        )
+    };
+    let refused = [
+        ("replicas: 3", "spec.replicas is 3: several workers need spec.storage for their checkpoints"),
+        ("upgrade: {mode: Savepoint}", "spec.upgrade.mode Savepoint needs checkpoints that outlive a pod"),
+    ];
+
+    for (field, why) in refused {
+        let warning = format!("the operator would refuse this manifest: {why}");
+
+        let text = tiderace_with(&["check", "-"], &manifest(field));
+        assert!(text.exit == 0 && text.notes.contains(&format!("note TR-7000: {warning}")), "{}", text.notes);
+
+        let json = tiderace_with(&["check", "-", "--format", "json"], &manifest(field));
+        assert!(json.exit == 0 && json.rows.contains(&warning), "{}", json.rows);
+
+        let accepted = tiderace_with(&["check", "-"], &manifest(&format!("{field}\n  storage: {{size: 1Gi}}")));
+        assert!(accepted.exit == 0 && !accepted.notes.contains("TR-7000"), "{}", accepted.notes);
+    }
+
+    let run = tiderace_with(&["run", "-"], &manifest("upgrade: {mode: Savepoint}"));
+    assert!(run.exit == 0 && !run.notes.contains("TR-7000"), "{}", run.notes);
+}
+
+#[test]
 fn a_trace_precedes_the_plan() {
     let sql = "CREATE TABLE t (a INT) WITH (connector = 'datagen'); SELECT a + 1 AS b FROM t WHERE a > 0;";
     let (plain, traced) = (tiderace_with(&["explain", "-"], sql), tiderace_with(&["explain", "-", "--trace"], sql));
