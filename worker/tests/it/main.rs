@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod answers;
+mod architecture;
 mod book;
 #[cfg(feature = "full")]
 mod catalogs;
