@@ -5,7 +5,7 @@ use std::path::Path;
 #[test]
 fn each_defect_of_other_stores_has_a_test_that_is_there() {
     let storage = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(storage.join("../docs/design/storage-tests.md")).unwrap();
+    let page = std::fs::read_to_string(storage.join("../docs/contributing/storage-tests.md")).unwrap();
     let mut tests = 0;
     let mut defects = String::new();
     for row in page.lines().filter(|line| line.starts_with("| ") && line.contains(": ")) {

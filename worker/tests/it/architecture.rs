@@ -1,6 +1,9 @@
-//! Keeps the pages about the code true when files move.
+//! Keeps the pages about the code short, and true when files move.
 
 use crate::root;
+
+/// The limit for all pages in `docs/design` together, as `wc -w` counts words.
+const DESIGN_WORDS_MAX: usize = 35_000;
 
 /// The paths that a page names outside its code blocks: the targets of links, and code spans that are a path.
 fn paths(page: &str) -> Vec<&str> {
@@ -23,6 +26,17 @@ fn every_path_in_the_architecture_exists() {
 
     let missing: Vec<_> = paths.iter().filter(|path| !root().join(path).exists()).collect();
     assert!(missing.is_empty(), "ARCHITECTURE.md names paths that don't exist: {missing:?}");
+}
+
+#[test]
+fn the_design_pages_stay_within_their_word_limit() {
+    let mut words = 0;
+    for entry in std::fs::read_dir(root().join("docs/design")).unwrap() {
+        let page = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+        words += page.split_whitespace().count();
+    }
+
+    assert!(words <= DESIGN_WORDS_MAX, "docs/design has {words} words: move specifications to docs/reference");
 }
 
 #[test]
