@@ -54,48 +54,89 @@ impl RecordStamp {
 /// Tells the rows of one key apart by all their fields, also those that the job doesn't read. In a column of stamps, it follows the
 /// stamp of each row whose format has whole rows.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowImage {
     /// The same for a new row and for the old row of its next change.
     pub hash: u32,
     /// The number of the change's transaction, which wraps around; 0 if the record has none.
     pub transaction: u32,
+    /// `None` if the record has none.
+    pub position: Option<LogPosition>,
     /// No delete will come for the key's previous row, as with a snapshot, or an update without its old row.
     pub overwrites: bool,
 }
 
 impl RowImage {
     /// The length of an encoded image.
-    pub const BYTES: usize = 9;
+    pub const BYTES: usize = 9 + LogPosition::BYTES;
 
     /// The image of a row as its record has it.
     #[must_use]
     pub fn of(row: &[u8]) -> Self {
-        Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, transaction: 0, overwrites: false }
+        Self { hash: twox_hash::XxHash3_64::oneshot(row) as u32, ..Self::default() }
     }
 
-    /// The image in the transaction with this number.
+    /// The image with the fields `txId`, `lsn` and `ts_ms` of Debezium's `source`.
     #[must_use]
-    pub fn in_transaction(self, number: Option<i64>) -> Self {
-        Self { transaction: number.unwrap_or(0) as u32, ..self }
+    pub fn with_source(self, [transaction, lsn, committed_ms]: [Option<i64>; 3]) -> Self {
+        let position = lsn.zip(committed_ms).map(|(lsn, committed_ms)| LogPosition { lsn, committed_ms });
+        Self { transaction: transaction.unwrap_or(0) as u32, position, ..self }
     }
 
     /// Its form in a column.
     #[must_use]
     pub fn encode(self) -> [u8; Self::BYTES] {
-        let [a, b, c, d] = self.hash.to_le_bytes();
-        let [e, f, g, h] = self.transaction.to_le_bytes();
-        [a, b, c, d, e, f, g, h, u8::from(self.overwrites)]
+        let mut bytes = [0; Self::BYTES];
+        bytes[..4].copy_from_slice(&self.hash.to_le_bytes());
+        bytes[4..8].copy_from_slice(&self.transaction.to_le_bytes());
+        bytes[8] = u8::from(self.overwrites);
+        if let Some(position) = self.position {
+            bytes[9..].copy_from_slice(&position.encode());
+        }
+        bytes
     }
 
     /// Reads the image after the stamp at the start of `bytes`.
     #[must_use]
     pub fn after_stamp(bytes: &[u8]) -> Option<Self> {
-        let [a, b, c, d, e, f, g, h, overwrites] = *bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
+        let bytes: &[u8; Self::BYTES] = bytes.get(RecordStamp::BYTES..)?.first_chunk()?;
         Some(Self {
-            hash: u32::from_le_bytes([a, b, c, d]),
-            transaction: u32::from_le_bytes([e, f, g, h]),
-            overwrites: overwrites != 0,
+            hash: u32::from_le_bytes(*bytes.first_chunk()?),
+            transaction: u32::from_le_bytes(*bytes[4..].first_chunk()?),
+            overwrites: bytes[8] != 0,
+            position: LogPosition::decode(&bytes[9..]),
         })
+    }
+}
+
+/// Where a change is in PostgreSQL's log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogPosition {
+    /// It is never 0.
+    pub lsn: i64,
+    /// When its transaction was committed.
+    pub committed_ms: i64,
+}
+
+impl LogPosition {
+    /// The length of an encoded position.
+    pub const BYTES: usize = 16;
+
+    /// Its form in a column and in checkpoints.
+    #[must_use]
+    pub fn encode(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        bytes[..8].copy_from_slice(&self.lsn.to_le_bytes());
+        bytes[8..].copy_from_slice(&self.committed_ms.to_le_bytes());
+        bytes
+    }
+
+    /// Reads the position at the start of `bytes`. Zeros stand for none.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let lsn = i64::from_le_bytes(*bytes.first_chunk()?);
+        let committed_ms = i64::from_le_bytes(*bytes[8..].first_chunk()?);
+        (lsn != 0).then_some(Self { lsn, committed_ms })
     }
 }

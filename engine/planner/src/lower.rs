@@ -8,7 +8,7 @@ use crate::operators::Operator;
 use crate::operators::aggregate::local_distinct::LocalDistinct;
 use crate::operators::aggregate::{DistinctCount, GroupAggregate, LocalAggregate};
 use crate::operators::chain::ChainOperator;
-use crate::operators::changelog::{DeletedKeys, RestoreMetadata, RowTimes, UpsertMaterialize, UpsertOrder};
+use crate::operators::changelog::{DeletedKeys, LastChanges, RestoreMetadata, RowTimes, UpsertMaterialize, UpsertOrder};
 use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
 use crate::operators::expiry::Expiring;
 use crate::operators::join::{DeltaJoin, EquiJoin, Index, IndexLookup, NetChanges};
@@ -98,6 +98,7 @@ fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
         StreamOp::DeletedKeys(DeletedKeysOp { input, columns, key, includes_upserts }) => {
             checked(move |_| Ok(DeletedKeys::new(&input, &columns, &schema, &key, id)?.including_upserts(includes_upserts)))
         }
+        StreamOp::LastChanges { key } => checked(move |_| LastChanges::new(&schema, &key, id)),
         StreamOp::UpsertMaterialize { key, inputs } => checked(move |_| UpsertMaterialize::new(&schema, &key, &inputs, id)),
         StreamOp::NetChanges => operator(move |_| NetChanges::new(&schema, id)),
         StreamOp::EmitEvery { interval_us } => operator(move |core| EmitEvery::new(&schema, interval_us, table(core))),

@@ -2,6 +2,7 @@
 
 mod deleted_keys;
 mod displacement;
+mod last_changes;
 mod newest_record;
 mod restore_metadata;
 mod row_times;
@@ -11,6 +12,8 @@ mod upsert_order;
 
 pub use deleted_keys::{DELETE_BY_KEY, DeletedKeys};
 pub(crate) use displacement::Displacement;
+#[doc(hidden)]
+pub use last_changes::LastChanges;
 pub use restore_metadata::RestoreMetadata;
 pub use row_times::RowTimes;
 pub use unchanged::Unchanged;

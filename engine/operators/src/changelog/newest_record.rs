@@ -1,12 +1,12 @@
 //! What [`UpsertOrder`](super::UpsertOrder) stores about a key.
 //!
 //! ```text
-//! stamp (28 bytes) [hash of the row (4) its transaction (4) [mark of a displaced row (4)]…] flags (1)
+//! stamp (28 bytes) [position in the log (16)] [hash of the row (4) its transaction (4) [mark of a displaced row (4)]…] flags (1)
 //! ```
 
 use std::cmp::Ordering;
 
-use tiderace_base::record_stamp::{RecordStamp, RowImage};
+use tiderace_base::record_stamp::{LogPosition, RecordStamp, RowImage};
 
 use super::Displacement;
 
@@ -19,6 +19,7 @@ const IS_TRACED: u8 = 4;
 const DISPLACED_UNKNOWN: u8 = 8;
 /// Two bits of the flags have the [`PreviousRow`].
 const PREVIOUS_ROW_SHIFT: u8 = 4;
+const HAS_POSITION: u8 = 64;
 
 /// One row of a record.
 #[derive(Clone, Copy)]
@@ -43,6 +44,11 @@ impl Upsert {
     fn transaction(&self) -> u32 {
         self.image.map_or(0, |image| image.transaction)
     }
+
+    /// A row of a snapshot has the position at which the snapshot began.
+    fn position(&self) -> Option<LogPosition> {
+        self.image.filter(|image| !image.overwrites)?.position
+    }
 }
 
 /// The newest record of a key that has passed.
@@ -58,6 +64,8 @@ pub(super) struct NewestRecord {
     pub hash: Option<u32>,
     /// Of the row's image too.
     transaction: u32,
+    /// Of the last change that wasn't taken for a repeat.
+    position: Option<LogPosition>,
     previous: PreviousRow,
     /// The rows that another one has replaced before their delete, the latest first. 0 stands for none.
     displaced: [u32; DISPLACED_MAX],
@@ -97,6 +105,7 @@ impl NewestRecord {
             is_traced: last.is_none() && !new.is_delete && new.image.is_some(),
             hash: new.hash(),
             transaction: new.transaction(),
+            position: new.position(),
             previous: PreviousRow::None,
             displaced: [0; DISPLACED_MAX],
             displaced_unknown: false,
@@ -147,9 +156,35 @@ impl NewestRecord {
         self.previous == PreviousRow::Kept
     }
 
-    /// Whether `new` repeats the insert of a row whose previous one is kept.
-    pub(super) fn is_displacement_repeated(&self, new: &Upsert) -> bool {
-        self.keeps_previous() && new.adds_row() && self.hash == new.hash() && self.transaction == new.transaction()
+    /// Whether `new` has certainly been read before.
+    pub(super) fn is_repeated(&self, new: &Upsert) -> bool {
+        let is_displacement =
+            self.keeps_previous() && new.adds_row() && self.hash == new.hash() && self.transaction == new.transaction();
+        is_displacement || self.is_past(new)
+    }
+
+    /// The log alone doesn't prove that: a restored server reuses its positions, and under a deferred constraint the transaction
+    /// that changes a key first may commit last.
+    fn is_past(&self, new: &Upsert) -> bool {
+        let (Some(last), Some(position)) = (self.position, new.position()) else { return false };
+        if self.stamp.partition != new.stamp.partition {
+            return false;
+        }
+
+        let is_earlier = match position.committed_ms.cmp(&last.committed_ms) {
+            Ordering::Less => true,
+            Ordering::Equal => self.transaction == new.transaction(),
+            Ordering::Greater => false,
+        };
+        let is_absorbed_delete = position == last && new.is_delete && self.previous == PreviousRow::EqualAndDeleted;
+        is_earlier && (position.lsn < last.lsn || is_absorbed_delete)
+    }
+
+    /// Notes that `new` is read, whether or not it will pass.
+    pub(super) fn advance(&mut self, new: &Upsert) {
+        if self.stamp.partition == new.stamp.partition {
+            self.position = new.position();
+        }
     }
 
     /// Applies `new` if it is the delete of one of two rows that are both stored.
@@ -214,6 +249,9 @@ impl NewestRecord {
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.clear();
         bytes.extend(self.stamp.encode());
+        if let Some(position) = self.position {
+            bytes.extend(position.encode());
+        }
         if let Some(hash) = self.hash {
             bytes.extend(hash.to_le_bytes());
             bytes.extend(self.transaction.to_le_bytes());
@@ -224,6 +262,7 @@ impl NewestRecord {
             (self.inherits_values, INHERITS_VALUES),
             (self.is_traced, IS_TRACED),
             (self.displaced_unknown, DISPLACED_UNKNOWN),
+            (self.position.is_some(), HAS_POSITION),
             (true, (self.previous as u8) << PREVIOUS_ROW_SHIFT),
         ];
         bytes.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
@@ -231,7 +270,9 @@ impl NewestRecord {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (flags, rest) = bytes.split_last()?;
-        let (hashes, _) = rest.get(RecordStamp::BYTES..)?.as_chunks();
+        let position_bytes = if flags & HAS_POSITION == 0 { 0 } else { LogPosition::BYTES };
+        let (position, hashes) = rest.get(RecordStamp::BYTES..)?.split_at_checked(position_bytes)?;
+        let (hashes, _) = hashes.as_chunks();
         let mut hashes = hashes.iter().copied().map(u32::from_le_bytes);
         Some(Self {
             stamp: RecordStamp::decode(rest)?,
@@ -240,7 +281,8 @@ impl NewestRecord {
             is_traced: flags & IS_TRACED != 0,
             hash: hashes.next(),
             transaction: hashes.next().unwrap_or(0),
-            previous: *PreviousRow::ALL.get(usize::from(flags >> PREVIOUS_ROW_SHIFT))?,
+            position: LogPosition::decode(position),
+            previous: PreviousRow::ALL[usize::from(flags >> PREVIOUS_ROW_SHIFT) % PreviousRow::ALL.len()],
             displaced: std::array::from_fn(|_| hashes.next().unwrap_or(0)),
             displaced_unknown: flags & DISPLACED_UNKNOWN != 0,
         })

@@ -191,9 +191,10 @@ impl Operator for UpsertOrder {
             let table = cx.shard.point(self.newest, 0);
             let mut last = table.get(hash, key).and_then(NewestRecord::decode);
             if let Some(last) = &mut last {
-                if last.is_displacement_repeated(&new) {
+                if last.is_repeated(&new) {
                     continue;
                 }
+                last.advance(&new);
                 if let Some(displacement) = last.resolve(&new) {
                     self.displacements.push((self.passed.len(), displacement));
                     self.passed.push(at as u32);

@@ -230,6 +230,7 @@ impl Comparison<'_> {
                         | StreamOp::WindowAssign { .. }
                         | StreamOp::Untimed
                         | StreamOp::UpsertOrder(_)
+                        | StreamOp::LastChanges { .. }
                 );
                 if is_plain && op.kind() == old_op.kind() && matches!(self.origins[new], Origin::Empty) {
                     self.origins[new] = Origin::Kept(old);

@@ -109,7 +109,7 @@ pub(super) fn has_descriptor(op: &StreamOp) -> bool {
             false
         }
         O::LocalAggregate(_) | O::LocalDistinct { .. } | O::DistinctCount { .. } | O::UpsertOrder(_) => false,
-        O::Index { role: IndexRole::Secondary, .. } | O::IndexLookup(_) => false,
+        O::Index { role: IndexRole::Secondary, .. } | O::IndexLookup(_) | O::LastChanges { .. } => false,
         O::Index { .. } | O::DeltaJoin(_) => true,
         O::Source(_) | O::Values(_) | O::Sink(_) | O::Materialize(_) => true,
         O::UpsertNormalize { .. } | O::KnownRows { .. } | O::RestoreMetadata { .. } | O::RowTimes { .. } => true,
@@ -160,6 +160,11 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
             let mut columns = first.columns.to_vec();
             columns.remove(plan.stamps);
             return Described::Step(Flow { columns: columns.into(), ..first });
+        }
+        // It is empty at a checkpoint, and drops the column of stamps.
+        StreamOp::LastChanges { .. } => {
+            let columns = first.columns[..schema.fields().len()].into();
+            return Described::Step(Flow { columns, ..first });
         }
         // These are empty at a checkpoint, or are described with their second phase, which gets the rows that they read.
         StreamOp::Untimed

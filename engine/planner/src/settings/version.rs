@@ -115,6 +115,8 @@ pub enum PlanRule {
     LongAverages,
     /// Order the rows of a pattern that `ORDER BY` doesn't by their position in the source, not by the columns that are read.
     TiesByPosition,
+    /// Write the last change of each key in a tick when a topic of Debezium, Canal or Maxwell is copied to a table with its key.
+    RepeatsInCopies,
 }
 
 /// Each rule in the order of the enum: its name, its first version, and what it does.
@@ -169,6 +171,7 @@ const RULES: &[(&str, u32, &str)] = &[
     ("proven-joins", 4, "choose another join order or a delta join only where keys or sizes limit its cost"),
     ("long-averages", 4, "keep all integer digits that are declared for the argument of an average"),
     ("ties-by-position", 4, "match rows of the same time in the order of their file or partition, whatever the measures read"),
+    ("repeats-in-copies", 4, "write each key's last change when a topic that may repeat changes is copied"),
 ];
 
 /// The setting that selects a version.

@@ -76,6 +76,10 @@ pub(crate) enum StreamOp {
         key: Vec<usize>,
     },
     DeletedKeys(DeletedKeysOp),
+    /// The input has a further column with stamps.
+    LastChanges {
+        key: Vec<usize>,
+    },
     UpsertMaterialize {
         key: Vec<usize>,
         inputs: Vec<SinkInput>,
@@ -220,6 +224,7 @@ impl StreamOp {
             Self::Unnest(_) | Self::WindowAssign { .. } | Self::Untimed => None,
             Self::UpsertOrder(_) | Self::UpsertNormalize { .. } | Self::KnownRows { .. } | Self::RestoreMetadata { .. } => None,
             Self::RowTimes { .. } | Self::DeletedKeys(_) | Self::UpsertMaterialize { .. } | Self::NetChanges => None,
+            Self::LastChanges { .. } => None,
             Self::EmitEvery { .. } | Self::EmitAfterWatermark { .. } | Self::TemporalFilter(_) => None,
             Self::GroupAggregate(_) | Self::Distinct(_) | Self::LocalAggregate(_) => None,
             Self::LocalDistinct { .. } | Self::DistinctCount { .. } | Self::WindowAggregate { .. } => None,
@@ -248,6 +253,7 @@ impl StreamOp {
             Self::RestoreMetadata { .. } => "RestoreMetadata",
             Self::RowTimes { .. } => "RowTimes",
             Self::DeletedKeys(_) => "DeletedKeys",
+            Self::LastChanges { .. } => "LastChanges",
             Self::UpsertMaterialize { .. } => "UpsertMaterialize",
             Self::NetChanges => "NetChanges",
             Self::EmitEvery { .. } => "EmitEvery",
@@ -318,6 +324,7 @@ impl StreamOp {
             | Self::CrossJoin(_)
             | Self::Index { .. }
             | Self::NetChanges
+            | Self::LastChanges { .. }
             | Self::GroupAggregate(_)
             | Self::Distinct(_)
             | Self::DistinctCount { .. }
@@ -364,6 +371,7 @@ impl StreamOp {
             Self::KnownRows { rows, .. } | Self::RestoreMetadata { rows, .. } => (rows.route.clone(), None),
             Self::UpsertOrder(plan) => (plan.key.clone(), None),
             Self::DeletedKeys(op) => (op.columns.clone(), None),
+            Self::LastChanges { key } => (key.clone(), None),
             Self::Source(source) => (Vec::new(), source.spec.watermark.as_ref().map(|watermark| watermark.column)),
             Self::Sink(sink) => (sink.spec.key.clone(), None),
             Self::WindowAssign { time, .. } => (Vec::new(), column(time)),

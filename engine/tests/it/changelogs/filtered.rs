@@ -203,3 +203,11 @@ fn a_job_keeps_the_rows_that_it_began_with_whatever_its_table_says_later() {
         assert_eq!(run.view("open"), ["21"]);
     }
 }
+
+#[test]
+fn a_table_without_old_rows_refuses_the_option() {
+    let sql = TABLE.replace("'memory'", "'filesystem', 'path' = 't.json', 'format' = 'json'") + OPEN;
+    let errors = Pipeline::builder(&sql).start().err().unwrap();
+    assert_eq!(errors.0[0].code, Code::InvalidOption, "{errors}");
+    assert!(errors.0[0].message.contains("is append-only"), "{errors}");
+}

@@ -238,7 +238,7 @@ fn image_of(row: &str, scratch: &mut String) -> Decode<RowImage> {
             hash = hash.wrapping_add(RowImage::of(member.as_bytes()).hash);
         }
     })?;
-    Ok(RowImage { hash, transaction: 0, overwrites: false })
+    Ok(RowImage { hash, ..RowImage::default() })
 }
 
 fn unlisted_deletes<T>() -> Decode<T> {

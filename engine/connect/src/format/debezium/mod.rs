@@ -389,16 +389,16 @@ impl LineDecoder for DebeziumLines {
 
     fn row_images(&mut self, text: &str, images: &mut Vec<RowImage>) -> Decode<()> {
         let envelope = self.envelope(text)?;
-        let source = envelope.source.and_then(|source| members(source, ["txId"], &mut self.scratch).ok());
-        let transaction = source.and_then(|[id]| id?.parse().ok());
+        let source = envelope.source.and_then(|source| members(source, ["txId", "lsn", "ts_ms"], &mut self.scratch).ok());
+        let source = source.unwrap_or_default().map(|number| number?.parse().ok());
 
         let old_row = envelope.before.filter(|_| matches!(envelope.op, Some("\"u\"" | "\"d\"")));
         if let Some(old_row) = old_row {
-            images.push(RowImage::of(self.row(old_row).as_bytes()).in_transaction(transaction));
+            images.push(RowImage::of(self.row(old_row).as_bytes()).with_source(source));
         }
         if let Some(op @ ("\"c\"" | "\"r\"" | "\"u\"")) = envelope.op {
             let overwrites = op != "\"c\"" && old_row.is_none();
-            let image = RowImage::of(self.after(&envelope, op)?.as_bytes()).in_transaction(transaction);
+            let image = RowImage::of(self.after(&envelope, op)?.as_bytes()).with_source(source);
             images.push(RowImage { overwrites, ..image });
         }
         Ok(())

@@ -129,6 +129,8 @@ impl Scan {
         let discovery =
             options::duration(options, "scan.topic-partition-discovery.interval")?.unwrap_or(Duration::from_secs(300));
         let end = bound(options, "scan.bounded", END_MODES, &topics)?;
+        let is_read_as_upserts =
+            kind == Kind::Upsert || table.physical.fields().iter().any(|field| field.metadata().contains_key(UPSERT_KEY));
         Ok(Self {
             table: table.name.to_owned(),
             group: options.text("properties.group.id").map(str::to_owned),
@@ -154,9 +156,8 @@ impl Scan {
             end,
             kind,
             has_deletes: kind == Kind::Upsert,
-            has_stamps: table.metadata.iter().any(|(_, key)| key == RECORD_STAMP),
-            is_read_as_upserts: kind == Kind::Upsert
-                || table.physical.fields().iter().any(|field| field.metadata().contains_key(UPSERT_KEY)),
+            has_stamps: is_read_as_upserts && table.metadata.iter().any(|(_, key)| key == RECORD_STAMP),
+            is_read_as_upserts,
         })
     }
 }

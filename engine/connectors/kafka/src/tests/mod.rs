@@ -19,6 +19,7 @@ mod process;
 mod proxy;
 mod readers;
 mod reading;
+mod repeats;
 mod rescale;
 mod resync;
 mod statements;

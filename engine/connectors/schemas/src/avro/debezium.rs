@@ -282,13 +282,13 @@ impl RowReader for ChangeReader {
         let Some(Datum::Text(op)) = named(&parts, "op").and_then(|op| datum(types, op)) else { return Ok(()) };
         let row = |name: &str| named(&parts, name).filter(|row| datum(types, *row).is_none());
         let source = row("source").map(|(field, bytes)| split_fields(types, field.kind, bytes)).transpose()?;
-        let transaction = match source.and_then(|source| datum(types, named(&source, "txId")?)) {
+        let source = ["txId", "lsn", "ts_ms"].map(|name| match datum(types, named(source.as_ref()?, name)?) {
             Some(Datum::Int(number)) => Some(number),
             _ => None,
-        };
+        });
         // `before` and `after` may be different branches of their unions.
         let image = |field: &Member, bytes: &[u8]| {
-            unwrapped(types, field.kind, bytes).map(|(_, row)| RowImage::of(row.rest).in_transaction(transaction))
+            unwrapped(types, field.kind, bytes).map(|(_, row)| RowImage::of(row.rest).with_source(source))
         };
 
         let old_row = row("before").filter(|_| matches!(op, "u" | "d"));

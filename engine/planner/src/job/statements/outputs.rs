@@ -53,6 +53,9 @@ impl ScriptPlanner<'_> {
                 Destination::Shared { name, is_materialized: false } => (Reader::Stateless, Some(name)),
                 Destination::Table { name, .. } => {
                     *changelogs.statements.entry(name.clone()).or_default() += 1;
+                    if self.tables.get(name).is_some_and(|target| !target.def.primary_key.is_empty()) {
+                        changelogs.copied.extend(crate::stream::io::copies::table_of(&output.plan).map(str::to_owned));
+                    }
                     (Reader::Stateless, None)
                 }
                 Destination::OwnColumns { .. } | Destination::Result => (Reader::Stateless, None),

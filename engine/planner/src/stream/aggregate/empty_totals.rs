@@ -115,6 +115,7 @@ fn through_node(plan: &StreamPlan, node: &StreamNode, inputs: &[&[Row]]) -> Resu
         | Op::Index { .. }
         | Op::DeltaJoin(_)
         | Op::NetChanges
+        | Op::LastChanges { .. }
         | Op::RowTimes { .. }
         | Op::Materialize(_)
         | Op::EmitEvery { .. }

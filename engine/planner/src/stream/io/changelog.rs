@@ -1,6 +1,6 @@
 //! The nodes behind a source of complete changes: they make each retraction match an insert, or find that none does.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
@@ -58,6 +58,10 @@ pub(crate) struct Changelogs {
     pub derived_keys: Vec<(LogicalPlan, Vec<Vec<usize>>)>,
     /// The number of statements that write each table.
     pub statements: HashMap<String, usize>,
+    /// The tables that a statement filters and projects into a table with a primary key.
+    pub copied: BTreeSet<String>,
+    /// The sources that stamp their rows for such a statement, with the column of the stamps.
+    pub copy_stamps: BTreeMap<NodeId, usize>,
     /// The statements so far, for the keyed tables that have several.
     pub inserts: BTreeMap<String, Vec<Insert>>,
 }
@@ -171,6 +175,11 @@ impl Checks {
         let essential = usage.columns.iter().filter(|(at, _)| is_essential(**at));
         let columns = essential.map(|(at, read)| (table.schema.field(*at).name().clone(), read.clone())).collect();
         Self { restored, finds_unknown, horizon, columns }
+    }
+
+    /// Whether the table's readers get its changes straight from the source.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.restored.is_empty() && !self.finds_unknown
     }
 
     /// Adds the nodes behind `source`, whose first columns are the columns `wanted` of the table.

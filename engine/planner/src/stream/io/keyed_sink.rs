@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::key_origins::{KeyColumn, KeyOrigin, key_origins};
 use super::sink::{self, Fitted, Target};
-use super::{local_times, row_keys};
+use super::{copies, local_times, row_keys};
 use crate::bind::time::TimeRules;
 use crate::connect::ChangelogMode;
 use crate::error::{Result, Span};
@@ -71,14 +71,22 @@ pub(crate) fn insert(
     let target = table.narrowed(&written);
     let columns: Vec<usize> = listed.iter().filter_map(|column| written.binary_search(column).ok()).collect();
     let mut rows = sink::fit(builder, stream, &target, &columns, span)?;
-    sink::changelog(&rows.stream, &target, emission, span)?;
+    let (mode, _) = sink::changelog(&rows.stream, &target, emission, span)?;
+    let has_key = !target.primary_key.is_empty();
+    let is_shared = has_key && builder.changelogs.statements.get(&target.name).is_some_and(|count| *count > 1);
+
     let steps = rows.stream.clone();
-    rows.stream = builder.materialize(rows.stream)?;
+    let is_copy = || {
+        let stores_by_key = mode == ChangelogMode::Upsert && target.sink.capabilities().stores_by_key;
+        stores_by_key && !is_shared && is_unique(builder, query, &rows, &target.primary_key)
+    };
+    rows.stream = match copies::stamps_of(builder, &steps).filter(|_| is_copy()) {
+        Some(stamps) => copies::last_changes(builder, rows.stream, stamps, &target.primary_key)?,
+        None => builder.materialize(rows.stream)?,
+    };
 
     let (table, listed, query, emission) = (table.clone(), listed.to_vec(), query.clone(), emission.clone());
     let mut insert = Insert { table, written, listed, query, rows, steps, emission, times: builder.times, span, sink: None };
-    let has_key = !target.primary_key.is_empty();
-    let is_shared = has_key && builder.changelogs.statements.get(&target.name).is_some_and(|count| *count > 1);
     if !has_key || insert.rows.stream.kind == ChangeKind::Append {
         let node = sink::write(builder, insert.rows.stream.clone(), &target, &insert.emission, span)?;
         insert.mark_times(builder, node);
@@ -136,10 +144,7 @@ impl Insert {
     }
 
     fn has_unique_key(&self, builder: &Builder<'_>) -> bool {
-        let key = self.key();
-        let exact: Vec<Option<usize>> = key.iter().map(|at| self.rows.exact[*at]).collect();
-        self.rows.stream.unique_keys.iter().any(|unique| unique.iter().all(|at| key.contains(at)))
-            || !row_keys::moved(&row_keys::unique_keys(builder, &self.query), &exact).is_empty()
+        is_unique(builder, &self.query, &self.rows, &self.key())
     }
 
     fn mark_times(&self, builder: &mut Builder<'_>, sink: NodeId) {
@@ -147,6 +152,13 @@ impl Insert {
         local_times::mark(builder, sink, &self.query, &self.table, &self.listed);
         builder.times = times;
     }
+}
+
+/// Whether the columns `key` of `rows`, which are those of `query`, are known to be unique.
+fn is_unique(builder: &Builder<'_>, query: &LogicalPlan, rows: &Fitted, key: &[usize]) -> bool {
+    let exact: Vec<Option<usize>> = key.iter().map(|at| rows.exact[*at]).collect();
+    rows.stream.unique_keys.iter().any(|unique| unique.iter().all(|at| key.contains(at)))
+        || !row_keys::moved(&row_keys::unique_keys(builder, query), &exact).is_empty()
 }
 
 /// A table whose deleted keys give keys of the sink.

@@ -3,6 +3,7 @@
 pub(crate) mod changelog;
 mod composite;
 mod computed;
+pub(crate) mod copies;
 pub(crate) mod declared_length;
 pub(crate) mod decoder_filter;
 mod key_origins;

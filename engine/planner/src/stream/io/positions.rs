@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::logical_expr::LogicalPlan;
 
 use super::changelog::has_changelog_format;
-use crate::bind::context::{Leaf, LeafKind};
+use super::copies;
 use crate::bind::pattern::PatternMatch;
 use crate::catalog::TableDef;
 use crate::connect::ConnectorSpec;
 use crate::error::Result;
-use crate::expr::plans::peel;
 use crate::settings::version::PlanRule;
 use crate::stream::builder::Builder;
 use crate::stream::properties::Stream;
@@ -22,8 +20,7 @@ const POSITION: &str = "__position";
 
 /// The table that a pattern reads through nothing but projections and filters.
 pub(crate) fn table_of(pattern: &PatternMatch) -> Option<&str> {
-    let LogicalPlan::TableScan(scan) = peel(&pattern.input, true).1 else { return None };
-    scan.source.downcast_ref::<Leaf>().filter(|leaf| leaf.kind == LeafKind::Table).map(|leaf| leaf.name.as_str())
+    copies::table_of(&pattern.input)
 }
 
 /// The columns that a table's source must add, with their metadata keys. Empty if no pattern needs them, or the connector has none.

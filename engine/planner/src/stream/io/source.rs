@@ -11,11 +11,12 @@ use tiderace_base::record_stamp::RECORD_STAMP;
 
 use super::changelog::{self, Checks, KeyedChanges};
 use super::declared_length::of_source;
-use super::{composite, computed, positions, upserts};
+use super::{composite, computed, copies, positions, upserts};
 use crate::bind::table::{PlannedTable, connector_of, in_table};
 use crate::catalog::ColumnSource;
 use crate::compile::physical;
 use crate::connect::filesystem::FILE_RECORD;
+use crate::connect::table_options::CHANGELOG_FILTER;
 use crate::connect::{Connector, ConnectorSpec, ScanHints, SourceRef, TableSpec, UNCHANGED, UPSERT_KEY, memory};
 use crate::diagnostics::diagnose;
 use crate::error::{Code, Diagnostic, Result};
@@ -145,10 +146,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         options: &planned.def.options,
     };
     let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
+    let is_of_connector = matches!(of_program, Ok(None));
     let delivered: Vec<usize> = read.iter().map(|(column, _)| *column).collect();
-    let has_marks =
-        upsert_key.is_some() && matches!(of_program, Ok(None)) && upserts::fills_unchanged(builder, name, planned, &delivered);
-    let has_stamps = upsert_key.is_some() && matches!(of_program, Ok(None)) && upserts::needs_order(builder, &planned.def);
+    let has_marks = upsert_key.is_some() && is_of_connector && upserts::fills_unchanged(builder, name, planned, &delivered);
+    let needs_stamps = || checks.as_ref().is_none_or(|checks| checks.is_empty() && copies::needs_stamps(builder, name, planned));
+    let has_stamps = is_of_connector && needs_stamps() && upserts::needs_order(builder, &planned.def);
     let mut source = match of_program {
         Ok(Some(source)) => Ok(source),
         Ok(None) => {
@@ -179,6 +181,14 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     // Its options don't show that, and the checks may need more columns.
     if !is_fed && spec.name == memory::SPEC.name && !source.capabilities().is_append_only {
         return build_as(builder, name, true);
+    }
+    // A program or a test may feed a table of changes with only inserts.
+    let is_append_only = is_of_connector && spec.name != memory::SPEC.name && source.capabilities().is_append_only;
+    if planned.filters_changelog && is_append_only {
+        let message = format!("table `{name}` is append-only, so '{CHANGELOG_FILTER}' has no effect");
+        return Err(Diagnostic::new(Code::InvalidOption, message)
+            .at(planned.def.options.span(CHANGELOG_FILTER).unwrap_or(span))
+            .hint(format!("remove '{CHANGELOG_FILTER}'; the job keeps no rows of this table for their deletes")));
     }
     if !source.capabilities().is_append_only && row_identity::ttl_us_behind(builder, name).is_some() {
         let mut unread = row_identity::of_table(planned);
@@ -303,8 +313,10 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     // Use the table's column names, so that scans find their columns by name.
     let mut stream = Stream::behind(node, out, roles, changes, has_watermark);
     let key = Vec::from_iter(planned.def.primary_key.iter().filter_map(|column| wanted.iter().position(|at| at == column)));
-    if has_stamps {
+    if has_stamps && upsert_key.is_some() {
         stream = upserts::order(builder, stream, &key, wanted.len())?;
+    } else if has_stamps {
+        builder.changelogs.copy_stamps.insert(node, stream.roles.len() - 1);
     }
     let source = stream.clone();
     let (stream, midstream_upserts) = match checks {

@@ -35,18 +35,27 @@ pub(crate) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
     Ok(Some(&def.primary_key))
 }
 
+fn is_topic(def: &TableDef) -> bool {
+    let connector = def.options.text("connector").and_then(|name| def.options.connectors().connector(name));
+    connector.is_some_and(Connector::takes_records)
+}
+
+/// Whether the table has a primary key, and a producer that delivers at least once.
+pub(super) fn may_repeat(table: &PlannedTable) -> bool {
+    is_topic(&table.def)
+        && !table.is_complete
+        && has_format_of(&table.def.options, &["debezium", "canal-json", "maxwell-json"])
+        && !table.def.primary_key.is_empty()
+}
+
 /// Like `key_of`, but includes tables that may deliver duplicate changes, which are harmless when read as upserts.
 pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t PlannedTable) -> Result<Option<&'t [usize]>> {
-    let (def, all) = (&table.def, table.def.options.connectors());
-    let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(Connector::takes_records);
-    // These producers deliver at least once, and these readers keep state for each row anyway.
+    let def = &table.def;
+    // These readers keep state for each row anyway.
     let repeats_by_default = || {
         let was_upserts = builder.changelogs.stored_checks.get(name).is_some_and(|checks| checks.is_upserts);
         let counts = |reader| matches!(reader, Reader::Total | Reader::Groups | Reader::Rows);
-        is_topic
-            && !table.is_complete
-            && has_format_of(&def.options, &["debezium", "canal-json", "maxwell-json"])
-            && !def.primary_key.is_empty()
+        may_repeat(table)
             && !starts_midstream(def)
             && builder.joins.state_ttl_us == 0
             && (was_upserts || builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader)))
@@ -67,7 +76,7 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
     if !has_changelog_format(def) || !table.changes_repeat.unwrap_or_else(repeats_by_default) {
         return key_of(def);
     }
-    let lacks = match (is_topic, def.primary_key.is_empty()) {
+    let lacks = match (is_topic(def), def.primary_key.is_empty()) {
         (true, false) => return Ok(Some(&def.primary_key)),
         (true, true) => "a PRIMARY KEY",
         (false, _) => "a topic, which preserves the order of each key's changes",
