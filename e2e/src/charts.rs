@@ -107,7 +107,7 @@ mod tests {
             "charts/tiderace-crds/Chart.yaml",
             "deploy/kustomization.yaml",
             "deploy/kustomize/kustomization.yaml",
-            "docs/guide/kubernetes.md",
+            "docs/guide/gitops.md",
         ] {
             let path = checkout().join(file);
             let found = std::fs::read_to_string(&path).unwrap();
@@ -125,9 +125,9 @@ mod tests {
     #[test]
     fn guide_shows_the_health_checks() {
         let read = |path: &str| std::fs::read_to_string(checkout().join(path)).unwrap();
-        let guide = read("docs/guide/kubernetes.md");
+        let guide = read("docs/guide/gitops.md");
         for path in ["deploy/argocd/streamingjob-health.lua", "deploy/flux/streamingjob-health.yaml"] {
-            assert!(guide.contains(&read(path)), "docs/guide/kubernetes.md doesn't show {path} as it is");
+            assert!(guide.contains(&read(path)), "docs/guide/gitops.md doesn't show {path} as it is");
         }
     }
 

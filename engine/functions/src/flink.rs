@@ -349,7 +349,7 @@ mod tests {
     /// The guide's list is this table.
     #[test]
     fn the_guide_lists_the_differences_up_to_date() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/flink-differences.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/flink-differences.md");
         let page = std::fs::read_to_string(&path).unwrap();
         let cell = |text: &str| text.replace('|', "\\|");
         let rows: String = FLINK_DIFFERENCES

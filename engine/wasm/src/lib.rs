@@ -3,7 +3,7 @@
 //! ```text
 //! file ─▶ Module ─▶ Function::call:  batch ─ arguments ─▶ an instance's memory ─ results ─▶ validated column
 //! ```
-//! `docs/guide/user-functions.md` specifies what a module exports, and the layout of columns.
+//! `docs/reference/user-functions.md` specifies what a module exports, and the layout of columns.
 
 #![forbid(unsafe_code)]
 

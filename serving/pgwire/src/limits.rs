@@ -1,4 +1,4 @@
-//! What one client may use. `docs/guide/serving.md` lists the same numbers.
+//! What one client may use. `docs/reference/serving.md` lists the same numbers.
 
 use std::time::Duration;
 

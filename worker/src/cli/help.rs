@@ -56,7 +56,7 @@ A test file is named JOB.test.yaml and is next to its job:
         totals:
           - {region: north, total: 12.50}
 
-No source, sink or lookup table is opened. See docs/guide/testing.md for all keys.
+No source, sink or lookup table is opened. See docs/reference/testing.md for all keys.
 Exit codes: 0 all cases passed, 1 a case failed or a file is invalid, 2 invalid command line or no matching case.";
 
 pub(super) const QUERY: &str = "\

@@ -6,142 +6,10 @@ use crate::cli::args::ListFormat;
 use crate::reference::listing;
 use crate::serve;
 
-const SUMMARY: &str = "\
-# Summary
+/// The book's table of contents. Its chapters are listed by hand, and the list of errors at its end is generated.
+const SUMMARY: &str = include_str!("../../../docs/SUMMARY.md");
 
-[Introduction](guide/introduction.md)
-
-- [Installing](guide/install.md)
-  - [Upgrading from 0.1.0](guide/migration.md)
-- [Querying files](guide/query.md)
-  - [Query reference](reference/query.md)
-- [Tutorial](guide/tutorial.md)
-  - [From topic to topic](guide/kafka-tutorial.md)
-- [Time and lateness](guide/time.md)
-  - [Time details](reference/time.md)
-- [Latency](guide/latency.md)
-- [State that is larger than memory](guide/state.md)
-- [Time to live](guide/ttl.md)
-- [Checkpoints](guide/checkpoints.md)
-  - [Editing a job](guide/edits.md)
-  - [Savepoints and S3](guide/savepoints.md)
-- [Copying a database](guide/databases.md)
-  - [Verifying a target](guide/verify.md)
-  - [Resynchronizing a target](guide/resync.md)
-- [Several workers](guide/workers.md)
-- [Workers on plain machines](guide/machines.md)
-- [SQL](guide/sql.md)
-  - [SQL details](reference/sql.md)
-  - [Aggregates](guide/aggregates.md)
-  - [Joins and subqueries](guide/joins.md)
-  - [Joins by time, and lookups](guide/time-joins.md)
-    - [Details of joins by time](reference/time-joins.md)
-  - [Top-N and deduplication](guide/top-n.md)
-  - [OVER windows](guide/over.md)
-  - [Sessions](guide/sessions.md)
-  - [Patterns](guide/patterns.md)
-  - [Changing tables and keyed sinks](guide/changelogs.md)
-  - [Plans](guide/plans.md)
-    - [Rules of each plan version](reference/plan-versions.md)
-  - [Numbers](guide/numbers.md)
-  - [Functions](reference/functions.md)
-  - [User functions](guide/user-functions.md)
-  - [Settings](reference/settings.md)
-  - [Flink scripts](guide/flink-scripts.md)
-  - [Flink's functions](guide/flink-functions.md)
-  - [Differences from Flink](guide/flink-differences.md)
-- [Connectors and formats](guide/connectors.md)
-  - [Files](guide/filesystem.md)
-    - [Filesystem reference](reference/filesystem.md)
-  - [Files on S3](guide/s3.md)
-  - [Google Cloud Storage and Azure](guide/gcs-azure.md)
-  - [Kafka](guide/kafka.md)
-    - [Kafka reference](reference/kafka.md)
-  - [HTTP ingest](guide/webhook.md)
-  - [Backfill](guide/backfill.md)
-  - [PostgreSQL](guide/postgres.md)
-    - [PostgreSQL reference](reference/postgres.md)
-  - [MySQL](guide/mysql.md)
-  - [MongoDB](guide/mongodb.md)
-  - [Redis](guide/redis.md)
-  - [ClickHouse](guide/clickhouse.md)
-  - [HTTP lookups and sinks](guide/http.md)
-  - [Delta Lake](guide/delta.md)
-  - [Iceberg](guide/iceberg.md)
-  - [Writing lake tables](guide/lakes.md)
-  - [Reading lake tables](guide/lake-sources.md)
-  - [Catalogs and hints](guide/catalogs.md)
-  - [Shared definitions](guide/shared-definitions.md)
-  - [Formats](guide/formats.md)
-    - [Format details](reference/formats.md)
-  - [Avro, Protobuf and schema registries](guide/schemas.md)
-  - [Text file encodings and dialects](guide/text-files.md)
-  - [Reference](reference/connectors.md)
-- [Querying a running job](guide/serving.md)
-- [Readers](guide/readers.md)
-- [Data frames, and views as sources](guide/flight.md)
-  - [Ports, roles and TLS](guide/access.md)
-  - [The console](guide/console.md)
-- [Testing a job](guide/testing.md)
-- [On Kubernetes](guide/kubernetes.md)
-  - [Your own cluster](guide/clusters.md)
-  - [Upgrades, rollbacks and rescaling](guide/upgrades.md)
-  - [Autoscaling](guide/autoscaling.md)
-  - [Snapshots](guide/snapshots.md)
-  - [Disaster recovery](guide/recovery.md)
-  - [kubectl tiderace](guide/kubectl.md)
-  - [StreamingJob reference](reference/streamingjob.md)
-- [Production checklist](guide/production.md)
-- [Troubleshooting](guide/troubleshooting.md)
-- [Command line](guide/command-line.md)
-  - [Inspecting files](guide/inspect.md)
-- [Embedding in a Rust program](guide/embedding.md)
-- [The worker process](guide/serve.md)
-  - [Metrics](reference/metrics.md)
-  - [Admin API](reference/admin-api.md)
-- [Adding a SQL test](contributing/sql-test.md)
-- [Adding a function](contributing/function.md)
-- [Adding an operator](contributing/operator.md)
-- [Adding a connector](contributing/connector.md)
-- [Finding your way in the planner](contributing/planner.md)
-- [How Tiderace is tested](contributing/testing.md)
-  - [Tests of storage](contributing/storage-tests.md)
-- [Builds](contributing/builds.md)
-- [Design](design/README.md)
-  - [Planning](design/planning.md)
-  - [Expressions and functions](design/expressions.md)
-  - [Aggregation and windows](design/aggregation.md)
-  - [Joins](design/joins.md)
-  - [Ranks, sessions, patterns and row times](design/ranks.md)
-  - [The runtime](design/runtime.md)
-  - [The runner and its hosts](design/runner.md)
-  - [Embedding](design/embedding.md)
-  - [Storage](design/storage.md)
-  - [State and edits](design/state.md)
-  - [Checkpoints and snapshots](design/checkpoints.md)
-  - [Starts, restores and rescales](design/restore.md)
-  - [Several workers](design/cluster.md)
-  - [Failover](design/failover.md)
-  - [The Kubernetes operator](design/operator.md)
-  - [Connectors](design/connectors.md)
-  - [Decoding records](design/formats.md)
-  - [Kafka](design/kafka.md)
-  - [Change data capture](design/cdc.md)
-  - [Sinks for databases and services](design/sinks.md)
-  - [Fencing](design/fencing.md)
-  - [Copying, resynchronizing and verifying databases](design/databases.md)
-  - [Lake tables](design/lakes.md)
-  - [Serving views](design/serving.md)
-  - [HTTP ingest](design/webhook.md)
-- [The protocol between workers](reference/cluster-protocol.md)
-- [Protocols of the connectors](reference/connector-protocols.md)
-- [Rules of the operator](reference/operator-rules.md)
-- [Budgets and details of the engine](reference/engine-internals.md)
-- [Files of the storage layer](storage-format.md)
-- [Measured figures](bench/README.md)
-  - [TPC-H and TPC-DS](bench/tpc.md)
-- [Errors](reference/errors.md)
-";
+const ERRORS_CHAPTER: &str = "- [Errors](reference/errors.md)\n";
 
 const NOTE: &str = "<!-- Generated by `make update`. Do not edit. -->\n";
 
@@ -160,7 +28,8 @@ are in [admin-api.json](admin-api.json), also served at `GET /openapi.json`.
 /// Each generated page: its path under `docs/`, and its text.
 #[must_use]
 pub fn pages() -> Vec<(&'static str, String)> {
-    let mut summary = SUMMARY.to_owned();
+    let chapters = SUMMARY.split_once(ERRORS_CHAPTER).map_or(SUMMARY, |(chapters, _)| chapters);
+    let mut summary = format!("{chapters}{ERRORS_CHAPTER}");
     let mut errors = format!(
         "# Errors\n\n{NOTE}\nEvery message has a code. `tiderace error TR-1001` prints its page.\n\n| code | |\n|---|---|\n"
     );
@@ -242,14 +111,25 @@ mod tests {
             .map(|page| page.strip_prefix(docs()).unwrap().display().to_string())
             .filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("({page})")))
             .collect();
-        assert!(missing.is_empty(), "not in SUMMARY of worker/src/reference/book.rs: {missing:?}");
+        assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
         let mut links: Vec<_> = summary.split("](").skip(1).filter_map(|rest| rest.split(')').next()).collect();
         links.sort_unstable();
         let twice: Vec<_> = links.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
-        assert!(twice.is_empty(), "twice in SUMMARY of worker/src/reference/book.rs: {twice:?}");
+        assert!(twice.is_empty(), "twice in docs/SUMMARY.md: {twice:?}");
     }
 
-    /// Every relative link of a page leads to a file.
+    /// Whether the page has a heading with this anchor, as mdBook and GitHub derive it.
+    fn has_anchor(page: &Path, anchor: &str) -> bool {
+        let text = std::fs::read_to_string(page).unwrap();
+        let mut headings = text.lines().filter(|line| line.starts_with('#'));
+
+        headings.any(|heading| {
+            let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+            title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).eq(anchor.chars())
+        })
+    }
+
+    /// Every relative link of a page leads to a file, and to a heading if it names one.
     #[test]
     fn no_link_is_broken() {
         let root = docs().join("..");
@@ -259,11 +139,13 @@ mod tests {
         for page in &pages {
             let text = std::fs::read_to_string(page).unwrap();
             for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-                let file = target.split('#').next().unwrap_or_default();
-                if file.is_empty() || file.contains("://") || !file.contains('.') || file.contains(char::is_whitespace) {
+                let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+                if file.contains("://") || !target.contains(['.', '#']) || target.contains(char::is_whitespace) {
                     continue;
                 }
-                if !page.parent().unwrap().join(file).exists() {
+
+                let linked = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
+                if !linked.exists() || !(anchor.is_empty() || has_anchor(&linked, anchor)) {
                     broken.push(format!("{}: {target}", page.display()));
                 }
             }

@@ -43,7 +43,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
 ];
 
 /// Programs that examples may run here, in a folder of their own. For others add a line to [`ELSEWHERE`].
-const PROGRAMS: &[&str] = &["cat", "cp", "curl", "export", "kill", "mkdir", "openssl", "sed", "tiderace", "truncate"];
+const PROGRAMS: &[&str] = &["cat", "cp", "curl", "export", "kill", "mkdir", "openssl", "psql", "sed", "tiderace", "truncate"];
 
 /// The job that pages call `job.sql` and `job.yaml` without showing it.
 const JOB: &str = "CREATE TABLE t (id BIGINT, k STRING) WITH (connector = 'datagen', 'number-of-rows' = '20');
@@ -135,7 +135,11 @@ fn run(page: &Path) -> Vec<String> {
         };
         let Some((_, file, part)) = ELSEWHERE.iter().find(|(begin, ..)| command.starts_with(begin)) else {
             let program = command.split_whitespace().next().unwrap_or_default();
-            let is_far = program == "curl" && !command.contains(" http://127.0.0.1:");
+            let is_far = match program {
+                "curl" => !command.contains(" http://127.0.0.1:"),
+                "psql" => !command.contains("@127.0.0.1:5433/"),
+                _ => false,
+            };
             if PROGRAMS.contains(&program) && !is_far {
                 own.push(step);
             } else {
@@ -176,7 +180,8 @@ fn run(page: &Path) -> Vec<String> {
     std::os::unix::fs::symlink(root().join(events), folder.join(events)).unwrap();
     std::fs::create_dir_all(folder.join(".shell/bin")).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_tiderace"), folder.join(".shell/bin/tiderace")).unwrap();
-    let port = free_port().to_string();
+    let http_port = free_port().to_string();
+    let sql_port = free_port().to_string();
     let mut script = String::new();
     for (i, step) in own.iter().enumerate() {
         match step {
@@ -185,7 +190,7 @@ fn run(page: &Path) -> Vec<String> {
                 script += &format!("cp \"$SHELL_FOLDER/{i}\" '{name}'\n");
             }
             Step::Run { command, .. } => {
-                let command = command.replace("8080", &port);
+                let command = command.replace("8080", &http_port).replace("5433", &sql_port);
                 script += &format!(
                     "{{\n{command}\n}} >\"$SHELL_FOLDER/{i}.out\" 2>&1 </dev/null\necho $? >\"$SHELL_FOLDER/{i}.exit\"\n"
                 );
@@ -248,6 +253,46 @@ fn pages_of(folder: &str) -> Vec<PathBuf> {
 #[test]
 fn examples_of_the_guide_do_what_they_show() {
     assert!(run_all(pages_of("docs/guide").into_iter().chain([root().join("README.md")])) > 15);
+}
+
+#[test]
+fn examples_of_the_reference_do_what_they_show() {
+    assert!(run_all(pages_of("docs/reference")) > 15);
+}
+
+/// The recipes that need servers quote examples, which other tests run against those servers.
+#[test]
+fn recipes_quote_their_examples() {
+    for (recipe, example) in [("fraud-alerts.md", "fraud-alerts.sql"), ("database-to-lake.md", "mysql-to-iceberg.sql")] {
+        let page = std::fs::read_to_string(root().join("docs/guide").join(recipe)).unwrap();
+        let sql = std::fs::read_to_string(root().join("examples").join(example)).unwrap();
+
+        // A block that begins with a comment is a file of its own.
+        let blocks = page.split("```").filter_map(|block| block.strip_prefix("sql\n"));
+        let quotes: Vec<_> = blocks.filter(|block| !block.starts_with("-- ")).collect();
+
+        assert!(!quotes.is_empty(), "{recipe} quotes nothing");
+        for quote in quotes {
+            assert!(sql.contains(quote), "{recipe} quotes what {example} lacks:\n{quote}");
+        }
+    }
+}
+
+/// The guide teaches the usual case; exceptions and limits belong in `docs/reference`.
+#[test]
+fn the_guide_and_the_readme_stay_short() {
+    let words = |page: &Path| std::fs::read_to_string(page).unwrap().split_whitespace().count();
+
+    let mut total = 0;
+    for page in pages_of("docs/guide").iter().filter(|page| page.extension().is_some_and(|end| end == "md")) {
+        let count = words(page);
+        assert!(count <= 1_200, "{} has {count} words: move details to the reference", page.display());
+        total += count;
+    }
+    assert!(total <= 50_000, "the guide has {total} words");
+
+    let count = words(&root().join("README.md"));
+    assert!(count <= 800, "the README has {count} words");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tiderace_engine::runtime::{Job, JobOptions};
 use tiderace_engine::time::Zone;
 
 const CALLS: &str = include_str!("../../data/flink_functions/calls.txt");
-const GUIDE: &str = include_str!("../../../../docs/guide/flink-functions.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/flink-functions.md");
 const AS_IN_FLINK: &str = "SET 'sql.functions' = 'flink';";
 const CALLS_PER_JOB: usize = 60;
 

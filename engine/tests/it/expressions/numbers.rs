@@ -17,7 +17,7 @@ use crate::data::{Rng, cut, run};
 use crate::random::table;
 use crate::slt::batch_rows;
 
-const GUIDE: &str = include_str!("../../../../docs/guide/numbers.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/numbers.md");
 
 /// The row that the guide's table is about, and a text.
 fn row() -> RecordBatch {

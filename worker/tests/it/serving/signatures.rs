@@ -7,7 +7,7 @@ use ring::hmac;
 
 use super::{Served, send, until};
 
-const GUIDE: &str = include_str!("../../../../docs/guide/webhook.md");
+const GUIDE: &str = include_str!("../../../../docs/reference/webhook.md");
 const SECRET: &str = "a shared secret";
 const BODY: &str = "{\r\n  \"type\": \"payé\"\n}\n";
 

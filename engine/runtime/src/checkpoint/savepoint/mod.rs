@@ -3,7 +3,7 @@
 //! ```text
 //! SavepointSource ── pin ─▶ PinnedCheckpoint ── SavepointDestination::write ─▶ folder or bucket ── Savepoint::open ─▶ restore
 //! ```
-//! `docs/guide/savepoints.md` describes the format.
+//! `docs/reference/savepoints.md` describes the format.
 
 mod destination;
 pub(super) mod index;
